@@ -97,7 +97,8 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 	if !a.canConfirm(s) {
 		return cli.Usagef("no terminal for confirmation: pass --yes to delete")
 	}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, removal{Deletion: d, kind: clienthook.Delete, now: now}); !proceed {
+	command := removal{Deletion: d, kind: clienthook.Delete, now: now}
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, command); !proceed {
 		return err
 	}
 	deletion := toClientDeletion(d)
@@ -115,7 +116,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 				if err != nil {
 					return err
 				}
-				return a.deleteOneByOne(ctx, s, c, metrics, deletion)
+				return a.deleteOneByOne(ctx, s, c, metrics, command)
 			}
 			timeout = timeoutOfSelectorDelete(timeout, status)
 		}
@@ -128,6 +129,7 @@ func runDelete(ctx context.Context, s cli.Streams, a *deleteArgs) error {
 			if done.GetAside() > 0 {
 				cli.Notef(s.Err, "also deleted %d quarantined values", done.GetAside())
 			}
+			a.noteOlderValues(s, &a.Output, command, api.TimeOrZero(done.GetFrom()).Unix())
 			return printAffectedCounts(s, &a.Output, "deleted", deletion.Metric, done, matches)
 		})
 	})
@@ -217,10 +219,10 @@ func toClientDeletion(d api.Deletion) client.Deletion {
 // deletes, so parallel requests need fewer flushes.
 const deleteConcurrency = 64
 
-// deleteOneByOne runs the deletion d on each metric, for a cluster that is too old for d's selector. It
+// deleteOneByOne runs the deletion r on each metric, for a cluster that is too old for r's selector. It
 // prints one combined result, whose node count is the largest of any metric. Each metric gets its own
 // --timeout.
-func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *client.Client, texts []window.Metric, d client.Deletion) error {
+func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *client.Client, texts []window.Metric, r removal) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)
 	var (
@@ -233,7 +235,7 @@ func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *clien
 	for range min(deleteConcurrency, len(texts)) {
 		workers.Go(func() {
 			for m := range next {
-				one := d
+				one := toClientDeletion(r.Deletion)
 				one.Metric = string(m)
 				deleteCtx, cancel := context.WithTimeout(ctx, a.Timeout)
 				done, err := c.Delete(deleteCtx, one)
@@ -257,7 +259,7 @@ func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *clien
 	}
 	close(next)
 	workers.Wait()
-	cli.Notef(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), d.Metric)
+	cli.Notef(s.Err, "deleted from %d of %d metrics matching %s", deleted, len(texts), r.Metric)
 	if ctx.Err() != nil {
 		querycmd.NoteMatches(s.Err, "--node", sum.Matches)
 		return explainAbandonedRemoval(context.Cause(ctx))
@@ -269,7 +271,8 @@ func (a *deleteArgs) deleteOneByOne(ctx context.Context, s cli.Streams, c *clien
 	if sum.Aside > 0 {
 		m.Aside = proto.Uint64(sum.Aside)
 	}
-	return printAffectedCounts(s, &a.Output, "deleted", d.Metric, m, sum.Matches)
+	a.noteOlderValues(s, &a.Output, r, sum.From.Unix())
+	return printAffectedCounts(s, &a.Output, "deleted", string(r.Metric), m, sum.Matches)
 }
 
 // addDeleteResult adds done, the result of deleting from one metric, to the running total in sum.

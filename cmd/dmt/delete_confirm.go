@@ -40,6 +40,11 @@ func (r *removal) selectsAllNodes() bool {
 	return all
 }
 
+// stopsShort reports whether the cluster has moved the requested start forward to start.
+func (r *removal) stopsShort(start int64) bool {
+	return r.Span.From != window.MinTime && start > r.Span.From
+}
+
 func (r *removal) toClientCommand() clienthook.Removal {
 	return clienthook.Removal{Deletion: clienthook.Deletion(toClientDeletion(r.Deletion)), Kind: r.kind, Reason: r.reason, By: r.by}
 }
@@ -120,6 +125,7 @@ func (c *confirmFlags) previewValues(ctx context.Context, s cli.Streams, a *cli.
 	stop := p.rejection
 	if stop == nil && c.isShown() {
 		p.print(s, &a.Output)
+		c.noteOlderValues(s, &a.Output, r, p.aligned.From)
 	}
 	if stop == nil && c.hasMaxValues() {
 		stop = p.checkLimit(c.maxValues)
@@ -135,6 +141,15 @@ func (c *confirmFlags) previewValues(ctx context.Context, s cli.Streams, a *cli.
 		return r.Span, fmt.Errorf("%w; nothing was changed", stop)
 	}
 	return p.aligned, nil
+}
+
+// noteOlderValues prints one note if r stops short at start, either in its preview or with its result. A release
+// needs none, because quarantined values expire together with the single nodes.
+func (c *confirmFlags) noteOlderValues(s cli.Streams, o *cli.Output, r removal, start int64) {
+	if r.stopsShort(start) && r.kind != clienthook.Release && !c.hasNotedOlderValues {
+		c.hasNotedOlderValues = true
+		cli.Notef(s.Err, "warning: the window starts only at %s, because single nodes have expired before that; any older values remain", o.Time(start))
+	}
 }
 
 // previewTimeout limits each count before a prompt or a dry run. With a smaller value, the count is

@@ -17,7 +17,8 @@ type confirmFlags struct {
 	dryRun    bool
 	maxValues uint64 // applies only if hasMaxValues returns true
 
-	cmd *cobra.Command
+	cmd                 *cobra.Command
+	hasNotedOlderValues bool
 }
 
 // windowFlagNames are the flags whose omission widens a window.

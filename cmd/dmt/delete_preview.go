@@ -169,7 +169,7 @@ func (p *removalPreview) print(s cli.Streams, o *cli.Output) {
 
 	p.printCoarsened(s, o)
 
-	if p.isAligned && (p.aligned.From < p.Span.From || p.aligned.To > p.Span.To) {
+	if p.isAligned && !p.stopsShort(p.aligned.From) && (p.aligned.From < p.Span.From || p.aligned.To > p.Span.To) {
 		cli.Notef(s.Err, "the window is widened to whole buckets; requested was %s", o.DescribeSpan(p.Span))
 	}
 	if p.countErr != nil {

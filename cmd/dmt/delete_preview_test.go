@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"regexp"
 	"slices"
@@ -18,6 +19,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server"
@@ -195,7 +197,7 @@ func (m *previewModel) checkStored(after []string) {
 
 var (
 	previewedCount = regexp.MustCompile(`(?m)^this \w+ (\d+) of (\d+) `)
-	promptedSpan   = regexp.MustCompile(`\[(\S+), (\S+)\)[^\n]*\? \[y/N\]`)
+	promptedSpan   = regexp.MustCompile(`, (?:\[(\S+), (\S+)\)|from (\S+) without an end|before (\S+Z))[^\n]*\? \[y/N\]`)
 	previewedLoss  = regexp.MustCompile(`from (\S+) to (\S+), the data of all nodes permanently keeps only a resolution of (\w+)`)
 	reportedLoss   = regexp.MustCompile(`from (\S+) to (\S+), fleet-wide data now has a resolution of (\w+)`)
 )
@@ -262,7 +264,7 @@ func (m *previewModel) runCommand(kind string) (outcome string) {
 	first, last := window.FormatTime(window.MinTime), window.FormatTime(window.MaxTime)
 	shown := []string{first, last}
 	if match := promptedSpan.FindStringSubmatch(stderr); match != nil {
-		shown = match[1:]
+		shown = []string{cmp.Or(match[1], match[3], first), cmp.Or(match[2], match[4], last)}
 	}
 	if affected := []string{cmp.Or(result.From, first), cmp.Or(result.To, last)}; !slices.Equal(shown, affected) {
 		m.Fatalf("%q affects %v, but has shown %v:\n%s", args, affected, shown, stderr)
@@ -356,6 +358,53 @@ func TestRemoval_PreviewsByQueriesOnAnOlderMember(t *testing.T) {
 	}
 	if code, _, stderr := runAt(t, addr, cli.Streams{}, append(args, "--yes", "--max-values", "1")...); code != cli.ExitFailure {
 		t.Errorf("with --max-values 1, the delete of 2 values exits with %d:\n%s", code, stderr)
+	}
+}
+
+// A delete or quarantine prints one note if its start moves forward, and no preview calls such a window widened.
+// The standard retention keeps single nodes for less than the ten years of the long window.
+func TestRemoval_SaysWhenItStopsShort(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	addOldValues(t, addr)
+
+	f := func(command string, wantNotes int, wantWidened bool) {
+		t.Helper()
+		terminal := cli.Streams{In: strings.NewReader("y\n"), InTerminal: true, ErrTerminal: true}
+		code, out, stderr := runAt(t, addr, terminal, strings.Fields(command+" --align outward")...)
+		if code != cli.ExitOK || strings.Count(stderr, "older values remain") != wantNotes || strings.Contains(stderr, "widened") != wantWidened ||
+			strings.Contains(out, "remain") {
+			t.Errorf("%s exits with %d:\n%s%s\nwant %d notes, and widened: %t", command, code, stderr, out, wantNotes, wantWidened)
+		}
+	}
+
+	// This end splits a bucket.
+	to := fmt.Sprint(" --to ", window.Day.Floor(time.Now().Unix())-int64(window.Day)+1)
+	for _, consent := range []string{"", " --dry-run", " --yes", " --yes --max-values 100"} {
+		isShown := !strings.Contains(consent, "--yes")
+		for _, kind := range []string{"quarantine", "delete"} {
+			f(kind+" m --from 10y"+to+consent, 1, false)
+			f(kind+" m --from 1y"+to+consent, 0, isShown)
+			f(kind+" m"+to+consent, 0, isShown)
+		}
+		f("release m --from 10y"+to+consent, 0, false)
+	}
+	f("delete m --from today --yes", 0, false)
+
+	// A cluster that is too old for selectors gets a delete for each metric.
+	c, err := client.New([]string{addr}, client.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close(context.Background())
+
+	var stderr strings.Builder
+	a := new(deleteArgs)
+	a.Timeout, a.Format = time.Minute, "csv"
+	since1970 := api.Deletion{Metric: "m{*}", Span: window.Span{From: 0, To: window.MaxTime}, Align: window.Outward}
+	err = a.deleteOneByOne(t.Context(), cli.Streams{Out: io.Discard, Err: &stderr}, c, []window.Metric{"m", "n"}, removal{Deletion: since1970})
+	if err != nil || strings.Count(stderr.String(), "older values remain") != 1 {
+		t.Errorf("deleteOneByOne = %v, and prints:\n%s\nwant one note", err, &stderr)
 	}
 }
 

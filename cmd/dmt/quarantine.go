@@ -127,6 +127,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		case done.GetUnchanged():
 			cli.Notef(s.Err, "the selected values were already quarantined")
 		}
+		a.noteOlderValues(s, &a.Output, command, api.TimeOrZero(done.GetFrom()).Unix())
 		return printAffectedCounts(s, &a.Output, "done", q.Metric, done, matches)
 	}
 	return a.WithClient(ctx, func(_ context.Context, c *client.Client) error {

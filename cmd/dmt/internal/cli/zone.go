@@ -140,8 +140,13 @@ func (o *Output) Location() *time.Location {
 // --tz and in local time where they differ.
 func (t *Times) DescribeSpan(s window.Span) string {
 	text := s.String()
-	if s.IsAll() {
+	switch {
+	case s.IsAll():
 		return text
+	case s.From == window.MinTime:
+		text = "before " + window.FormatTime(s.To)
+	case s.To == window.MaxTime:
+		text = "from " + window.FormatTime(s.From) + " without an end"
 	}
 
 	shown := []string{formatSpanIn(s, time.UTC)}
