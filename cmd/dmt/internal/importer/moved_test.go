@@ -502,3 +502,33 @@ func TestRun_LeavesMovedBucketsThatWereJoined(t *testing.T) {
 		}
 	})
 }
+
+// The import stores one hour twice, as docs/import.md admits, and none if it takes every run for live.
+// Remote write delivers one scrape at the start of each of four hours, so each has the values of the hour before it.
+// They pass for moved buckets, which have those of the hour after them. The first hour then looks missing.
+func TestRun_CountsTheHoleBeforeLoneLivePointsTwice(t *testing.T) {
+	testenv.InFakeTime(t, func(t *testing.T) {
+		all := steady(20*hour, 20*hour+7*time.Second, 29*hour)
+		live := slices.DeleteFunc(slices.Clone(all), func(x scrape) bool {
+			isLone := 22*hour < x.at && x.at < 26*hour && x.at%hour < minute
+			return !isLone && x.at < 27*hour
+		})
+		truth := all[len(all)-1].total - all[0].total
+
+		for _, s := range startSiteOfEachTier(t, false)[3:] {
+			for name, maxExcess := range map[string]int{"with_moves": 600, "without_moves": 0} {
+				s.scraped(name, all, "instance", "a")
+				s.sendLive(name, live, "instance", "a")
+
+				o := s.options(name, 20*hour, 29*hour)
+				if name == "without_moves" {
+					o.Cluster = clusterWithoutMoves{o.Cluster}
+				}
+				mustRun(t, o)
+				if excess := s.count(name) - truth; excess > maxExcess || excess < maxExcess-30 {
+					t.Errorf("%s in rows of %v: %d values too many, want %d, or up to three scrapes less", name, s.rowWidth, excess, maxExcess)
+				}
+			}
+		}
+	})
+}
