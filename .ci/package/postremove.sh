@@ -1,5 +1,5 @@
 #!/bin/sh
-# Data, settings and the user dmt are kept, even if the package is purged.
+# Data, settings, audit logs and the user dmt are kept, even if the package is purged.
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
 	systemctl daemon-reload

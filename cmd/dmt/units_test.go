@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -48,6 +49,67 @@ func TestUnits_HaveTheSandboxOfTheMember(t *testing.T) {
 			if !strings.Contains(unit, "\n"+line) {
 				t.Errorf("%s lacks %s", name, line)
 			}
+		}
+	}
+}
+
+// unitValues returns the words of all lines of a unit that set key.
+func unitValues(t *testing.T, unit, key string) []string {
+	t.Helper()
+	var values []string
+	for line := range strings.Lines(readDoc(t, "systemd/"+unit+".service")) {
+		if text, ok := strings.CutPrefix(line, key+"="); ok {
+			values = append(values, strings.Fields(text)...)
+		}
+	}
+	return values
+}
+
+// The order after network.target matters at shutdown, when the agent sends its last values.
+func TestUnits_AgentDoesNotWaitForTheNetwork(t *testing.T) {
+	if got := unitValues(t, "dmt-agent", "After"); !slices.Equal(got, []string{"network.target"}) {
+		t.Errorf("the agent starts after %q, want only network.target", got)
+	}
+}
+
+// Without a time server, a service that waits for the time would keep the member down. So it is the operator's choice.
+func TestUnits_MemberFollowsTheClockWithoutRequiringIt(t *testing.T) {
+	if got := unitValues(t, "dmt", "After"); !slices.Contains(got, "time-sync.target") {
+		t.Errorf("the member starts after %q, want also time-sync.target", got)
+	}
+
+	got := slices.Concat(unitValues(t, "dmt", "Wants"), unitValues(t, "dmt", "Requires"), unitValues(t, "dmt", "Also"))
+	if !slices.Equal(got, []string{"network-online.target"}) {
+		t.Errorf("the member pulls in %q, want only network-online.target", got)
+	}
+	if !strings.Contains(readDoc(t, "operating.md"), "systemctl enable systemd-time-wait-sync") {
+		t.Error("operating.md does not say how to wait for the time")
+	}
+}
+
+// By default, systemd gives up on a unit that starts more than five times in 10 s.
+func TestUnits_RetryFailuresWithoutEnd(t *testing.T) {
+	for _, unit := range []string{"dmt", "dmt-agent", "dmt-gateway"} {
+		got := slices.Concat(unitValues(t, unit, "Restart"), unitValues(t, unit, "RestartPreventExitStatus"))
+		if !slices.Equal(got, []string{"on-failure", "2"}) {
+			t.Errorf("%s has the restart rules %q, want on-failure except for exit code 2", unit, got)
+		}
+
+		seconds, err := strconv.Atoi(strings.Join(unitValues(t, unit, "RestartSec"), ""))
+		if err != nil || 5*seconds <= 10 {
+			t.Errorf("%s restarts after %d s (%v), want over 2 s", unit, seconds, err)
+		}
+	}
+}
+
+func TestUnits_HaveAPrivateDirectoryForTheAuditLog(t *testing.T) {
+	for _, unit := range []string{"dmt", "dmt-gateway"} {
+		got := slices.Concat(unitValues(t, unit, "LogsDirectory"), unitValues(t, unit, "LogsDirectoryMode"))
+		if want := []string{unit, "0750"}; !slices.Equal(got, want) {
+			t.Errorf("%s has the log directory and mode %q, want %q", unit, got, want)
+		}
+		if setting := "audit-log = /var/log/" + unit + "/"; !strings.Contains(readDoc(t, "security.md"), setting) {
+			t.Errorf("security.md lacks %q", setting)
 		}
 	}
 }
