@@ -3,10 +3,13 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
 func TestUnits_RunCommandsThatExist(t *testing.T) {
@@ -110,6 +113,41 @@ func TestUnits_HaveAPrivateDirectoryForTheAuditLog(t *testing.T) {
 		}
 		if setting := "audit-log = /var/log/" + unit + "/"; !strings.Contains(readDoc(t, "security.md"), setting) {
 			t.Errorf("security.md lacks %q", setting)
+		}
+	}
+}
+
+// Only the user dmt may write the member's files, but it can neither create a directory in /var/lib nor read root's backup.
+func TestDocs_RestoresWorkAsTheUserOfTheUnit(t *testing.T) {
+	restore := regexp.MustCompile(`(?m)^(.*)\n(.*)dmt restore (\S+) .*--dir (/var/lib/[\w-]+)`)
+	matches := restore.FindAllStringSubmatch(readDoc(t, "operating.md"), -1)
+	if len(matches) < 2 {
+		t.Fatalf("operating.md has %d restores into /var/lib, want those of a backup and of a damaged file", len(matches))
+	}
+	for _, m := range matches {
+		previousLine, prefix, source, dir := strings.TrimSpace(m[1]), strings.TrimSpace(m[2]), m[3], m[4]
+		if want := "install -d -o dmt -g dmt -m 700 " + dir; previousLine != want {
+			t.Errorf("the restore into %s follows %q, want %q", dir, previousLine, want)
+		}
+		if prefix != "runuser -u dmt --" {
+			t.Errorf("the restore into %s begins with %q, want runuser", dir, prefix)
+		}
+		if source != "--stdin" && !strings.HasPrefix(source, "/var/lib/dmt/") {
+			t.Errorf("the restore into %s opens %s, which the user dmt may be unable to read", dir, source)
+		}
+	}
+}
+
+func TestDocs_BackupOfTheTimerWorksTwice(t *testing.T) {
+	t.Parallel()
+	command := findIn(t, readDoc(t, "single-server.md"), `ExecStart=dmt (backup .*)`)
+	args := append(strings.Fields(command), "--addr", localCluster(t, "--members", "1")[0], "--timeout", testTimeout.String())
+	args[1] = filepath.Join(t.TempDir(), filepath.Base(args[1]))
+
+	for i := range 2 {
+		var output lineBuffer
+		if code := run(t.Context(), args, cli.Streams{Out: &output, Err: &output}); code != cli.ExitOK {
+			t.Fatalf("run %d of dmt %s: exit code %d:\n%s", i+1, command, code, &output)
 		}
 	}
 }
