@@ -2,11 +2,13 @@ package main
 
 import (
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
@@ -39,4 +41,19 @@ func TestSecretOutput_SyncsTheSavedSecret(t *testing.T) {
 			return o.createAndWrite(s, "name", func(string) (string, error) { return "secret", nil })
 		}
 	}, "token", "./ [token]")
+}
+
+// Windows syncs a directory only with full write access to it.
+func TestWriteFileAtomic_SucceedsWhereTheDirectoryCannotBeSynced(t *testing.T) {
+	dir := testenv.MemoryDir(t)
+	t.Cleanup(fileops.ObserveSyncs(dir, func(path string) error {
+		if path == dir {
+			return fs.ErrPermission
+		}
+		return nil
+	}))
+
+	if err := writeFileAtomic(filepath.Join(dir, "backup.db"), func(*os.File) error { return nil }); err != nil {
+		t.Errorf("writeFileAtomic = %v, want nil", err)
+	}
 }

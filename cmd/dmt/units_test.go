@@ -105,11 +105,12 @@ func TestUnits_RetryFailuresWithoutEnd(t *testing.T) {
 	}
 }
 
-func TestUnits_HaveAPrivateDirectoryForTheAuditLog(t *testing.T) {
+// The directory keeps the default mode: systemd would impose another on one that a log shipper already reads.
+func TestUnits_HaveADirectoryForTheAuditLog(t *testing.T) {
 	for _, unit := range []string{"dmt", "dmt-gateway"} {
 		got := slices.Concat(unitValues(t, unit, "LogsDirectory"), unitValues(t, unit, "LogsDirectoryMode"))
-		if want := []string{unit, "0750"}; !slices.Equal(got, want) {
-			t.Errorf("%s has the log directory and mode %q, want %q", unit, got, want)
+		if want := []string{unit}; !slices.Equal(got, want) {
+			t.Errorf("%s has the log directory and mode %q, want only %q", unit, got, want)
 		}
 		if setting := "audit-log = /var/log/" + unit + "/"; !strings.Contains(readDoc(t, "security.md"), setting) {
 			t.Errorf("security.md lacks %q", setting)
