@@ -2,6 +2,7 @@ package main
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -75,6 +76,31 @@ func TestUnits_AgentDoesNotWaitForTheNetwork(t *testing.T) {
 	}
 }
 
+// A machine that is named by DHCP would otherwise record its values under systemd's default, such as localhost.
+func TestUnits_AgentWaitsOnlyForAMissingHostName(t *testing.T) {
+	script := findIn(t, readDoc(t, "systemd/dmt-agent.service"), `(?s)\nExecStartPre=-\+/bin/sh -c '(.*?)'\n`)
+	script = strings.NewReplacer("$$", "$", "\\\n", " ", "/etc/dmt/", "", "/run/systemd/", "", "/proc/", "").Replace(script)
+
+	f := func(setup string, wantWaits int) {
+		t.Helper()
+		const boot = `echo localhost >name; cp name default-hostname; echo 5.25 9.00 >uptime; echo 'addr = node=a' >agent.conf
+			uname() { cat name; }; sleep() { echo wait; echo web-1 >name; }`
+		cmd := exec.Command("sh", "-c", strings.Join([]string{boot, "DMT_NODE=", setup, script}, "\n"))
+		cmd.Dir = t.TempDir()
+		out, err := cmd.CombinedOutput()
+		if err != nil || string(out) != strings.Repeat("wait\n", wantWaits) {
+			t.Errorf("after %q, the script prints %q, %v, want %d waits", setup, out, err, wantWaits)
+		}
+	}
+	f("", 1)
+	f("echo '# node = a' >>agent.conf", 1)
+	f("sleep() { echo wait; echo 90.00 9.00 >uptime; }", 1) // no name arrives
+	f("echo 'node = a' >>agent.conf", 0)
+	f("DMT_NODE=a", 0)
+	f("rm default-hostname", 0) // the machine has a name of its own
+	f("echo 90.00 9.00 >uptime", 0)
+}
+
 // Without a time server, a service that waits for the time would keep the member down. So it is the operator's choice.
 func TestUnits_MemberFollowsTheClockWithoutRequiringIt(t *testing.T) {
 	if got := unitValues(t, "dmt", "After"); !slices.Contains(got, "time-sync.target") {
@@ -105,7 +131,7 @@ func TestUnits_RetryFailuresWithoutEnd(t *testing.T) {
 	}
 }
 
-// The directory keeps the default mode: systemd would impose another on one that a log shipper already reads.
+// systemd imposes the mode on an existing directory too, so a stricter one could lock out a log shipper.
 func TestUnits_HaveADirectoryForTheAuditLog(t *testing.T) {
 	for _, unit := range []string{"dmt", "dmt-gateway"} {
 		got := slices.Concat(unitValues(t, unit, "LogsDirectory"), unitValues(t, unit, "LogsDirectoryMode"))
