@@ -11,7 +11,9 @@ permissions:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    container: golang:1.26-bookworm # .ci/run installs Debian's packages as root
+    container:
+      image: golang:1.26-bookworm # .ci/run installs Debian's packages as root
+      options: --shm-size=4g # the long tests keep their files there
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5

@@ -7,6 +7,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	testenv.SkipSyncs()
 	testenv.ReduceGC()
 	m.Run()
 }

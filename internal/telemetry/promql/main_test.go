@@ -1,0 +1,12 @@
+package promql
+
+import (
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+)
+
+func TestMain(m *testing.M) {
+	testenv.SkipSyncs()
+	m.Run()
+}
