@@ -91,7 +91,7 @@ func (f *spoolFile) Rewrite(all iter.Seq[record.Record]) (changed bool, err erro
 		err = fresh.Close() // closingStore keeps other processes out, and opens the file again
 	}
 	if err == nil {
-		err = os.Rename(f.path(tempName), f.path(FileName))
+		err = fileops.Rename(f.path(tempName), f.path(FileName))
 	}
 	if err != nil {
 		// A partial file would take the last free space of the disk. The first error is the one to report.

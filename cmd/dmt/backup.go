@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -193,6 +194,9 @@ func writeThroughTempFile(ctx context.Context, out io.Writer, dir string, write 
 	case err = <-copied:
 	case <-ctx.Done():
 		err = ctx.Err()
+	}
+	if fileops.IsErrno(err, syscall.EPIPE) { // for other output, that counts as success
+		err = errors.New("the reader has closed the pipe")
 	}
 	if err != nil {
 		return cli.Failuref("write the backup to standard output: %w", err)

@@ -139,7 +139,7 @@ func runServe(ctx context.Context, s cli.Streams, a *serveArgs) error {
 	}
 	return a.run(ctx, o, func(o server.Options) error {
 		if fileops.PinsOpenFiles {
-			o.Logger.Warn("this system is not supported for a lasting member", "cause", fileops.ErrPinned)
+			o.Logger.Warn("this system is not supported for a member in production", "cause", fileops.ErrPinned)
 		}
 		if raftfsm.NeedsMigration(a.dir) {
 			cli.Notify(o.Logger, "STATUS=migrating the state file")

@@ -10,6 +10,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"runtime"
+	"syscall"
+	"time"
 )
 
 // PinsOpenFiles is true on Windows, which neither renames nor removes an open file, and does not truncate
@@ -18,7 +20,7 @@ var PinsOpenFiles = runtime.GOOS == "windows"
 
 // ErrPinned is the error of an operation that cannot work if PinsOpenFiles holds.
 var ErrPinned = errors.New("a member on Windows cannot replace its open files, so it cannot compact, migrate or restore them, " +
-	"or install a snapshot: run lasting members on Linux")
+	"or install a snapshot: in production, run members on Linux")
 
 // Size returns the size of a file in bytes, or 0 if it is missing or inaccessible.
 func Size(path string) int64 {
@@ -43,10 +45,23 @@ func Replace(path string, perm fs.FileMode, write func(*os.File) error) error {
 		return err
 	}
 	if err = errors.Join(write(f), Sync(f), f.Close()); err == nil {
-		err = os.Rename(temp, path)
+		err = Rename(temp, path)
 	}
 	if err != nil {
 		_ = os.Remove(temp) // best effort: a leftover file is harmless, and the first error is the one to report
 	}
 	return err
+}
+
+// Rename is os.Rename. On Windows, it retries for two seconds while another process has either file open,
+// as a virus scanner may after a write.
+func Rename(from, to string) error {
+	deadline := time.Now().Add(2 * time.Second)
+	for {
+		err := os.Rename(from, to)
+		if !PinsOpenFiles || !IsErrno(err, syscall.EBUSY) || time.Now().After(deadline) {
+			return err
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
 }

@@ -15,6 +15,7 @@ var mediumErrors = []syscall.Errno{
 func init() {
 	nativeErrnos = map[syscall.Errno][]syscall.Errno{
 		syscall.EADDRINUSE:   {windows.WSAEADDRINUSE},
+		syscall.EBUSY:        {windows.ERROR_SHARING_VIOLATION, windows.ERROR_ACCESS_DENIED},
 		syscall.ECONNREFUSED: {windows.WSAECONNREFUSED, windows.ERROR_CONNECTION_REFUSED},
 		syscall.EDQUOT:       {windows.ERROR_DISK_QUOTA_EXCEEDED},
 		syscall.EINVAL:       {windows.ERROR_INVALID_FUNCTION, windows.ERROR_INVALID_PARAMETER},
