@@ -119,8 +119,10 @@ window. Raw values are too many to ship, and percentiles cannot be averaged. So 
 sends a small sketch per metric and ten seconds, which a Raft cluster stores in bbolt.
 
 A query merges the sketches. Its result has an interval that is certain to contain the
-true value, by default at most 0.543 % wide. A Go program calls AddValue and
-EstimateMedian; "dmt demo" shows a whole cluster at work.`,
+true value. By default it is at most 0.543 % wide for raw values of one sign within nine
+orders of magnitude. Histograms from Prometheus or OpenTelemetry can give far wider ones.
+
+A Go program calls AddValue and EstimateMedian; "dmt demo" shows a whole cluster at work.`,
 		Example: `  dmt demo
   dmt local`,
 		Args:          cli.NoCommand,

@@ -39,7 +39,8 @@ const (
 	MaxBins = 4096
 
 	// MinPrecision is the coarsest precision. Intervals are up to 2.19 %, 1.09 %, 0.543 % and
-	// 0.271 % wide for the precisions 5 to 8.
+	// 0.271 % wide for the precisions 5 to 8, if the values have one sign, fit into MaxBins bins,
+	// and include no coarser histogram.
 	MinPrecision = 5
 	// MaxPrecision is the finest precision, which a Recorder uses.
 	MaxPrecision = maxScale
