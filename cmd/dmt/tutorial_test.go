@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/testing/loopback"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
@@ -19,6 +18,7 @@ const tutorial = "../../docs/tutorial.md"
 
 // TestDocs_TutorialWorks follows the tutorial in an empty directory, on a cluster of its own. It
 // leaves out the steps with Prometheus unless that is on the PATH, as in ".ci/run stack".
+// TestDocs_FromSource runs the installation.
 func TestDocs_TutorialWorks(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
@@ -31,14 +31,14 @@ func TestDocs_TutorialWorks(t *testing.T) {
 	addrs, err := loopback.FreeAddrs(2)
 	check(t, err)
 
-	// The checkout stands in for the unpacked source. Its checksums spare the test a call to Go's database.
+	// The checkout stands in for the reader's clone. Its checksums spare the test a call to Go's database.
 	root, err := filepath.Abs("../..")
 	check(t, err)
 	sums, err := os.ReadFile(filepath.Join(root, "go.sum"))
 	check(t, err)
 	check(t, os.WriteFile(filepath.Join(dir, "go.sum"), sums, 0o600))
 
-	replacer := strings.NewReplacer("127.0.0.1:7174", addrs[0], "127.0.0.1:9090", addrs[1], "./dmt_"+cli.Release+"_source", strconv.Quote(root))
+	replacer := strings.NewReplacer("127.0.0.1:7174", addrs[0], "127.0.0.1:9090", addrs[1], "=../dmt", "="+strconv.Quote(root))
 	localise := func(text string) string { return replacer.Replace(onCluster(text, members)) }
 
 	lastPID := 0
