@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
@@ -86,7 +87,7 @@ func (v *clusterView) isVoter() bool { return roster.Contains(v.voters(), v.loca
 func (v *clusterView) isMember() bool { return roster.Contains(v.currentServers(), v.localID) }
 
 func (v *clusterView) hasLeader() bool {
-	addr, _ := v.raft.LeaderWithID()
+	addr, _ := raftshim.KnownLeader(v.raft)
 	return addr != ""
 }
 

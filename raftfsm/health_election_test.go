@@ -231,31 +231,37 @@ func TestElection_NamesTheSlowDisk(t *testing.T) {
 // A leader that has yielded begins its silence anew when another member requests its vote, and ends it once that
 // member leads.
 func TestElection_ProlongsAYield(t *testing.T) {
-	withSlowDisks(t, 3, func(t *testing.T, c *testCluster, disks *slowDisks) {
-		old := c.leader().running()
-		disks.set(200*time.Millisecond, c.followers()...)
-		silence, term := yieldElectionTimeouts*old.o.electionTimeout(), old.raft.CurrentTerm()
-		until := time.Now().Add(silence)
-		old.stall.mu.Lock()
-		old.stall.silentUntil = until
-		old.stall.mu.Unlock()
+	for _, size := range []int{3, 5} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) { withSlowDisks(t, size, testProlongsAYield) })
+	}
+}
 
-		eventually(t, silence, func() string {
-			if old.raft.CurrentTerm() == term {
-				return "no election has begun"
-			}
-			return ""
-		})
-		old.stall.mu.Lock()
-		prolongedUntil := old.stall.silentUntil
-		old.stall.mu.Unlock()
-		if !prolongedUntil.After(until) {
-			t.Error("a request for a vote has not prolonged the silence")
-		}
+// testProlongsAYield looks at the silence between the first request for a vote and the end of the election. That takes
+// as long as a slow candidate stores its own vote, or among five voters, as the slow voters store theirs.
+func testProlongsAYield(t *testing.T, c *testCluster, disks *slowDisks) {
+	old := c.leader().running()
+	disks.set(200*time.Millisecond, c.followers()...)
+	silence, term := yieldElectionTimeouts*old.o.electionTimeout(), old.raft.CurrentTerm()
+	until := time.Now().Add(silence)
+	old.stall.mu.Lock()
+	old.stall.silentUntil = until
+	old.stall.mu.Unlock()
 
-		timeUntilWrite(c, 1)
-		if old.stall.isSilent() {
-			t.Error("the silence continues under the next leader")
+	eventually(t, silence, func() string {
+		if old.raft.CurrentTerm() == term {
+			return "no election has begun"
 		}
+		return ""
 	})
+	old.stall.mu.Lock()
+	prolongedUntil := old.stall.silentUntil
+	old.stall.mu.Unlock()
+	if !prolongedUntil.After(until) {
+		t.Error("a request for a vote has not prolonged the silence")
+	}
+
+	timeUntilWrite(c, 1)
+	if old.stall.isSilent() {
+		t.Error("the silence continues under the next leader")
+	}
 }

@@ -29,8 +29,8 @@ var (
 	// ErrCluster is returned by Replace for a file of another cluster.
 	ErrCluster = errors.New("storage: the file belongs to another cluster")
 
-	// ErrForgotten is returned by CoveredBy for a file that lacks batches which this member has
-	// ingested.
+	// ErrForgotten is returned by CoveredBy for a file that lacks writes which this member has
+	// applied.
 	ErrForgotten = errors.New("storage: the file lacks batches that this member has ingested")
 
 	// ErrReadOnly is returned by operations that would modify a file opened with OpenReadOnly.
