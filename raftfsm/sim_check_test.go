@@ -201,7 +201,7 @@ func (s *sim) checkEnd() {
 		s.resolve(name, rnd, deadline)
 	}
 	settled, _ = s.history.batchIDs()
-	s.deleteAll(deadline)
+	s.deleteAll()
 	s.releaseAll(deadline)
 	s.releasePods()
 	lastPoint := latestSimPoint()

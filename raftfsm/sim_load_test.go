@@ -234,21 +234,13 @@ func (s *sim) delete(rnd *rand.Rand, stop <-chan struct{}) {
 }
 
 // deleteAll deletes the whole of simDeleted. Retried batches must not bring it back.
-func (s *sim) deleteAll(deadline time.Time) {
-	for {
-		for _, m := range s.members() {
-			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-			_, err := m.running().Delete(ctx, Delete{Metric: simDeleted})
-			cancel()
-			if err == nil {
-				return
-			}
-			if time.Now().After(deadline) || !s.net.sleep(20*time.Millisecond) {
-				s.fail("the last delete: %w", err)
-				return
-			}
-		}
-	}
+func (s *sim) deleteAll() {
+	s.retry("delete "+simDeleted, func(context.Context) error {
+		return s.tryMembers(func(ctx context.Context, n *Node) error {
+			_, err := n.Delete(ctx, Delete{Metric: simDeleted})
+			return err
+		})
+	})
 }
 
 // repeatLast resends the last finished batch of each producer. It must be a duplicate, although its
