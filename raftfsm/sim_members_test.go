@@ -78,7 +78,9 @@ func (s *sim) remove(m *simMember) {
 			return err
 		}
 		// Either an earlier attempt has succeeded, or a deposed leader has never heard of m.
-		return s.checkMemberList(ctx, s.others(m)[0], s.others(m))
+		others := s.others(m)
+		running := slices.IndexFunc(others, func(o *simMember) bool { return o.running() != nil })
+		return s.checkMemberList(ctx, others[max(running, 0)], others)
 	})
 }
 
