@@ -2,6 +2,7 @@ package fileops
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -30,8 +31,13 @@ func OpenBolt(path string, pageSize int64, open func() error) error {
 // child process that was forked meanwhile would keep the lock until it calls exec.
 type ReadOnlyBolt struct{ file *os.File }
 
-// OpenFile is the value for bbolt.Options.OpenFile.
+// OpenFile is the value for bbolt.Options.OpenFile. It returns ErrPages for an empty file. bbolt would try to
+// initialise that, and the failed write would pass for a system error.
 func (r *ReadOnlyBolt) OpenFile(name string, flag int, perm os.FileMode) (_ *os.File, err error) {
+	if info, err := os.Stat(name); err == nil && info.Size() == 0 {
+		return nil, fmt.Errorf("%w: %s is empty", ErrPages, name)
+	}
+
 	r.file, err = os.OpenFile(name, flag, perm)
 	return r.file, err
 }

@@ -10,9 +10,12 @@ import (
 
 func TestReadOnlyBolt_UnlocksDespiteInheritedDescriptor(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "db")
+	if err := os.WriteFile(path, []byte("pages"), 0o600); err != nil {
+		t.Fatal(err)
+	}
 	for range 2 {
 		var r ReadOnlyBolt
-		f, err := r.OpenFile(path, os.O_CREATE, 0o600)
+		f, err := r.OpenFile(path, os.O_RDONLY, 0o600)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -67,3 +67,30 @@ func TestCompact_ShrinksTheFileAndKeepsEntries(t *testing.T) {
 	defer l.Close()
 	checkLog(t, l, []*raft.Log{kept})
 }
+
+// No content of raft.db may pass for a system error, because that would block the restore of the state file.
+func TestView_DamageIsNoSystemError(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, FileName)
+	testLog(t, dir).Close()
+	intact, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for name, content := range map[string][]byte{
+		"no bytes":       nil,
+		"one byte":       intact[:1],
+		"part of a page": intact[:100],
+		"one page":       intact[:pageSize],
+		"zeros":          make([]byte, len(intact)),
+	} {
+		if err := os.WriteFile(path, content, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := View(dir, func(Reader, error) error { return nil }); err == nil || fileops.IsSystemError(err) {
+			t.Errorf("View of a log with %s = %v, want an error that is not a system error", name, err)
+		}
+	}
+}
