@@ -72,6 +72,24 @@ func TestTable_GeneratedNamesHideNoOtherLoss(t *testing.T) {
 	f(window.ReasonBadMetric)
 }
 
+// Thirty agents that reach --max-series with the same ten names leave room for the loss of another name.
+func TestTable_SmallFleetHidesNoOtherRejectedName(t *testing.T) {
+	table := NewTable(slog.New(slog.DiscardHandler))
+	for node := range 30 {
+		for name := range 10 {
+			addNodeLossFor(table, intake.ErrTooManySeries.Reason, fmt.Sprint("shared_", name), fmt.Sprint("web-", node))
+		}
+	}
+	addNodeLossFor(table, intake.ErrTooManySeries.Reason, "m", "n1")
+
+	if rows := table.Rows("m", true); len(rows) != 1 {
+		t.Errorf("notable rows of m = %v, want one, so that its queries warn", rows)
+	}
+	if rows := table.Rows("m", false); len(rows) != 1 || rows[0].GetNode() != "n1" {
+		t.Errorf("rows of m = %v, want one of n1", rows)
+	}
+}
+
 func TestTable_LossContinuesOnlyOnOneNode(t *testing.T) {
 	f := func(nodes int, want bool) {
 		synctest.Test(t, func(t *testing.T) {
