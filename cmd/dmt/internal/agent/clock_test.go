@@ -2,6 +2,7 @@ package agent
 
 import (
 	"io"
+	"log/slog"
 	"net"
 	"runtime"
 	"slices"
@@ -81,7 +82,7 @@ func TestSocket_ChecksTheClockForEachDatagram(t *testing.T) {
 		wantClockChecks(t, checks, 0, 2)
 	}
 
-	udp, err := listenUDP(t.Context(), "127.0.0.1:0", false)
+	udp, err := openUDP(t.Context(), net.IPv4(127, 0, 0, 1), "0", minBufferBytes, slog.New(slog.DiscardHandler))
 	f("udp", udp, err)
 	if runtime.GOOS != "windows" {
 		unix, err := listenUnix(testenv.SocketPath(t))

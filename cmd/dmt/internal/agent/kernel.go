@@ -132,16 +132,26 @@ func (m *dropMonitor) bufferAdvice() string {
 	return "send fewer datagrams, with several lines in each, or use --statsd-socket"
 }
 
-// udpResult is the part of the summary about the UDP socket.
+// udpResult is the part of the summary about the UDP sockets.
 type udpResult struct {
 	KernelDropped *uint64 `json:"kernel_dropped,string"` // number of datagrams; nil if the system cannot count them
-	ReceiveBuffer uint64  `json:"receive_buffer,string"` // size in bytes
+	ReceiveBuffer uint64  `json:"receive_buffer,string"` // of each socket, in bytes
 }
 
-func (m *dropMonitor) result() *udpResult {
-	r := &udpResult{ReceiveBuffer: uint64(m.grantedBufferBytes)}
-	if m.err == nil {
-		r.KernelDropped = &m.droppedDatagrams
+// newUDPResult adds up the drops of the UDP sockets. It returns nil without such a socket.
+func newUDPResult(sockets []*socket) *udpResult {
+	var r *udpResult
+	var dropped uint64
+	for _, s := range sockets {
+		if s.drops == nil {
+			continue
+		}
+		dropped += s.drops.droppedDatagrams
+		r = &udpResult{ReceiveBuffer: uint64(s.drops.grantedBufferBytes)}
+		if s.drops.err != nil {
+			return r
+		}
+		r.KernelDropped = &dropped
 	}
 	return r
 }

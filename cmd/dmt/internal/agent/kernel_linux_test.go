@@ -58,7 +58,7 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 		t.Skip("this kernel or emulator has no counter of drops")
 	}
 	dropped := sent - k.packetCount
-	got, err := json.Marshal(summary{udpResult: s.drops.result()})
+	got, err := json.Marshal(summary{udpResult: newUDPResult([]*socket{s})})
 	want := fmt.Sprintf(`"kernel_dropped":"%d","receive_buffer":"65536"`, dropped)
 	if err != nil || k.packetCount == 0 || dropped == 0 || !strings.Contains(string(got), want) {
 		t.Errorf("%d of %d read, summary = %s, %v, want %s", k.packetCount, sent, got, err, want)
@@ -91,7 +91,7 @@ func TestDropMonitor_AdvisesRaisingTheSysctl(t *testing.T) {
 }
 
 func TestSummary_ReportsUncountableDrops(t *testing.T) {
-	r := summary{udpResult: (&dropMonitor{err: net.ErrClosed}).result()}
+	r := summary{udpResult: newUDPResult([]*socket{{drops: &dropMonitor{err: net.ErrClosed}}})}
 	for output, want := range map[*cli.Output]string{{Format: "table"}: "cannot be counted", {Format: "json"}: `"kernel_dropped":null`} {
 		var out strings.Builder
 		if err := r.write(cli.Streams{Out: &out}, output); err != nil || !strings.Contains(out.String(), want) {
