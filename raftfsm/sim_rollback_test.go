@@ -67,7 +67,7 @@ func (s *sim) runLostHistory(rnd *rand.Rand) {
 	s.kill(first, second)
 	s.start(outsider)
 	s.start(first)
-	s.net.sleep(s.scale(logUniform(rnd, 100*time.Millisecond, 5*time.Second)))
+	s.net.sleep(s.scale(logUniform(rnd, 500*time.Millisecond, 15*time.Second)))
 	s.start(second)
 
 	s.commitAnywhere()
