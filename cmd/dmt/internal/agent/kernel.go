@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strconv"
 	"time"
 
@@ -140,19 +141,20 @@ type udpResult struct {
 
 // newUDPResult adds up the drops of the UDP sockets. It returns nil without such a socket.
 func newUDPResult(sockets []*socket) *udpResult {
-	var r *udpResult
+	udp := slices.DeleteFunc(slices.Clone(sockets), func(s *socket) bool { return s.drops == nil })
+	if len(udp) == 0 {
+		return nil
+	}
+
+	r := &udpResult{ReceiveBuffer: uint64(udp[0].drops.grantedBufferBytes)}
 	var dropped uint64
-	for _, s := range sockets {
-		if s.drops == nil {
-			continue
+	for _, s := range udp {
+		if s.drops.err != nil {
+			return r // the sum is unknown
 		}
 		dropped += s.drops.droppedDatagrams
-		r = &udpResult{ReceiveBuffer: uint64(s.drops.grantedBufferBytes)}
-		if s.drops.err != nil {
-			return r
-		}
-		r.KernelDropped = &dropped
 	}
+	r.KernelDropped = &dropped
 	return r
 }
 
