@@ -84,16 +84,17 @@ func TestListenUDP_ReceivesInBothFamilies(t *testing.T) {
 		t.Helper()
 		var log, out strings.Builder
 		logger := slog.New(slog.NewTextHandler(&log, nil))
-		sockets, err := listenUDP(t.Context(), ips, "0", minBufferBytes, logger)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer closeSockets(sockets)
-		if strings.Contains(log.String(), "cannot listen") {
-			t.Skipf("another process has the port in the other family: %s", &log)
+		var sockets []*socket
+		var err error
+		for try := 0; try < 5 && len(sockets) < 2; try++ { // another process may have the port in the other family
+			log.Reset()
+			if sockets, err = listenUDP(t.Context(), ips, "0", minBufferBytes, logger); err != nil {
+				t.Fatal(err)
+			}
+			defer closeSockets(sockets)
 		}
 		if len(sockets) != 2 {
-			t.Fatalf("listen on %v: %d sockets, want 2", ips, len(sockets))
+			t.Fatalf("listen on %v: %d sockets, want 2; log: %s", ips, len(sockets), &log)
 		}
 
 		_, port, _ := net.SplitHostPort(sockets[0].addr)
