@@ -384,7 +384,7 @@ func TestRepair_KeepsBatchesThatTheOthersLack(t *testing.T) {
 		r.must(bad.running().memberFile.SetDiffering(nil)) // as if there had been no verification
 		bad.kill()
 		bad.start()
-		r.wantAlarm(bad, "lacks batches")
+		r.wantAlarm(bad, "lacks writes")
 		r.wantRepairs(bad, 0)
 	})
 }

@@ -31,7 +31,7 @@ var (
 
 	// ErrForgotten is returned by CoveredBy for a file that lacks writes which this member has
 	// applied.
-	ErrForgotten = errors.New("storage: the file lacks batches that this member has ingested")
+	ErrForgotten = errors.New("storage: the file lacks writes that this member has applied")
 
 	// ErrReadOnly is returned by operations that would modify a file opened with OpenReadOnly.
 	ErrReadOnly = errors.New("storage: file is open read-only")
