@@ -56,6 +56,11 @@ func (s *sim) stopFollower() {
 		return
 	}
 
+	// The leader has only one other follower, so a lost heartbeat can depose it. That would restart the wait for the alarm.
+	lossless := simCalm
+	lossless.loss = 0
+	s.net.setConditions(lossless)
+
 	s.faults.Add(1)
 	alarm := []string{alarmDiskFull, "behind"}[rnd.IntN(2)]
 	s.log.Info("fault", "kind", "stopped follower", "member", stopped.id, "alarm", alarm)
