@@ -35,7 +35,12 @@ func newFirewall(t *testing.T) *firewall {
 	w := &firewall{cluster: newFakeCluster(), address: l.Addr().String()}
 	_, handler := dmtv1connect.NewTrackerHandler(w.cluster)
 	server := &http.Server{Handler: attempt.Wrap(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		time.Sleep(time.Millisecond) // so that concurrent requests need a connection each
+		// With this delay, concurrent requests need a connection each. It must end with the test, because
+		// synctest stops the clock then, and reports a sleeping goroutine as a deadlock.
+		select {
+		case <-time.After(time.Millisecond):
+		case <-t.Context().Done():
+		}
 		handler.ServeHTTP(rw, r)
 	}))}
 	go server.Serve(l)
