@@ -2,11 +2,13 @@ package raftfsm
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -118,6 +120,14 @@ func TestBeforeDelete_DoesNotBlameTheLeaderForLocalDamage(t *testing.T) {
 		n := bad.running()
 		r.damageRow(bad)
 		r.write(2)
+
+		// The other follower may have completed the quorum.
+		eventually(t, 5*time.Second, func() string {
+			if last, flushed := n.raft.LastIndex(), n.fsm.flushedState().Index; last <= flushed {
+				return fmt.Sprintf("the log ends at %d, and the state file at %d", last, flushed)
+			}
+			return ""
+		})
 
 		if err := (logOwner{n}).BeforeDelete(1, n.raft.LastIndex()); !errors.Is(err, errStateDamaged) {
 			t.Errorf("BeforeDelete of entries that the state file lacks = %v, want %v", err, errStateDamaged)
