@@ -42,7 +42,7 @@ func TestReads_AreRejectedByTheProcessThatLacksTheMemory(t *testing.T) {
 
 		const want = "of memory that this server has for one query"
 		const large = `{"metric":"lat{*}","group_by":["route"],"range":"2h","last":"2h","step":"10s","bins":70}`
-		patterns := url.Values{"match[]": slices.Repeat([]string{`lat{a=~".{1000}"}`}, 200)}
+		patterns := url.Values{"match[]": slices.Repeat([]string{`lat{a=~".{1000}"}`}, 400)} // 20 MiB
 		subquery := url.QueryEscape(`max_over_time(rate(lat_count[5h])[30h:1s])`)
 		for _, address := range []string{smallMember, smallGateway} {
 			c := dial(t, address)
