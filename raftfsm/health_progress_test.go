@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -350,6 +351,7 @@ func TestCheckAge_DetectsAStoppedFollowerWhileTheLogClockStandsStill(t *testing.
 			o.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 		})
 		time.Sleep(2 * tickInterval)
+		synctest.Wait() // a step during a health check would look like skew, and move the leadership
 		ahead.Store(0)
 
 		stopped, idle := p.followers()[0], p.followers()[1]
