@@ -341,6 +341,31 @@ func TestStallTracker_BusyFollowersRestartTheWait(t *testing.T) {
 	}
 }
 
+// Raft elects a member by its log, however far its state machine lags.
+func TestCheckAge_DetectsANewLeaderThatLags(t *testing.T) {
+	runProgressTest(t, func(t *testing.T, p *progressTest) {
+		old, stopped := p.leader().running(), p.followers()[0]
+		release := p.hang(stopped)
+		p.ingest(testBatch(t, 1, 2, "n", 1))
+		time.Sleep(4 * tickInterval)
+
+		n := stopped.running()
+		if err := old.raft.LeadershipTransferToServer(n.localID, raft.ServerAddress(stopped.addr)).Error(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(100 * time.Millisecond)
+		if err := n.CheckAge(2 * tickInterval); n.raft.State() != raft.Leader || !errors.Is(err, ErrTooStale) {
+			t.Errorf("CheckAge on the %v = %v, want ErrTooStale on the leader", n.raft.State(), err)
+		}
+
+		release()
+		time.Sleep(100 * time.Millisecond)
+		if err := n.CheckAge(time.Millisecond); err != nil {
+			t.Errorf("CheckAge after catching up = %v, want nil", err)
+		}
+	})
+}
+
 func TestCheckAge_DetectsAStoppedFollowerWhileTheLogClockStandsStill(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		p := new(progressTest)

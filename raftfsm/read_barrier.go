@@ -202,15 +202,18 @@ func (n *Node) sinceContact() time.Duration {
 	return max(0, time.Since(last))
 }
 
-// staleness estimates how far this member lags: the result of sinceContact, or on a follower the age of
-// the last applied entry, if that is larger.
+// staleness estimates how far this member lags: the result of sinceContact, or on a follower or a new
+// leader the age of the last applied entry, if that is larger.
 func (n *Node) staleness() time.Duration {
 	isLeader := n.raft.State() == raft.Leader
 	silence := n.sinceContact()
 	if silence < 0 {
 		return 1 << 62
 	}
-	if isLeader {
+
+	// A leader has every acknowledged write once it has applied an entry of its term. A halted one
+	// never does, but keeps the leadership only if no voter is healthier, and must then still serve.
+	if _, term := n.db.Applied(); isLeader && (term == n.raft.CurrentTerm() || n.db.Health().Halted) {
 		return silence
 	}
 

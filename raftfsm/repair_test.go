@@ -300,6 +300,29 @@ func TestRepair_NothingIsReplacedWithoutAHealthySource(t *testing.T) {
 	})
 }
 
+// If all members have halted, nothing is acknowledged any more. Their leader must still check tokens, so that an operator can act.
+func TestRepair_HaltedLeaderIsNotStale(t *testing.T) {
+	runRepairTest(t, func(t *testing.T, r *repairTest) {
+		for _, m := range r.members {
+			r.flip(m, "catalogue/nodes")
+		}
+		r.killAll()
+		for _, m := range r.members {
+			m.start()
+		}
+		time.Sleep(4 * tickInterval)
+
+		i := slices.IndexFunc(r.members, func(m *testMember) bool { return m.running().IsLeader() })
+		if i < 0 {
+			t.Fatal("no member leads")
+		}
+		n := r.members[i].running()
+		if err := n.CheckAge(tickInterval); err != nil || !n.db.Health().Halted {
+			t.Errorf("CheckAge = %v on a leader with the health %+v, want nil on a halted one", err, n.db.Health())
+		}
+	})
+}
+
 func TestRepair_WaitsForDiskSpace(t *testing.T) {
 	runRepairTest(t, func(_ *testing.T, r *repairTest) {
 		var free atomic.Int64

@@ -93,7 +93,7 @@ const (
 )
 
 // checkFollowing returns an error if this member has no vote, or lags behind the entries that the others
-// commit. Neither holds for the leader, so a cluster with a leader has a ready member.
+// commit. Neither holds for a leader that has caught up, so a cluster that accepts writes has a ready member.
 func (s *Server) checkFollowing(ctx context.Context) error {
 	// Operators and disruption budgets stop another member once this one is ready.
 	isOwnVote := func(m raftfsm.Member) bool { return m.ID == s.raftNode.ID() && m.Voter }
