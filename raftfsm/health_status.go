@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -226,7 +227,9 @@ func (n *Node) explainNoLeader(s Status) string {
 	case reached < quorum:
 		return fmt.Sprintf("no quorum: %s reaches %d of %d voters, itself included, and %d are needed; start the others, or if they are lost for good, see \"dmt recover --help\"", s.ID, reached, voters, quorum)
 	default:
-		return fmt.Sprintf("%s reaches %d of %d voters, which is a quorum: an election is in progress%s", s.ID, reached, voters, n.describeSlowVotes())
+		// An election never ends if a voter has missed a change of membership.
+		advice := cmp.Or(n.describeSlowVotes(), `; if it does not end, start the other voters, or see "dmt recover --help"`)
+		return fmt.Sprintf("%s reaches %d of %d voters, which is a quorum: an election is in progress%s", s.ID, reached, voters, advice)
 	}
 }
 
