@@ -366,6 +366,40 @@ func TestCheckAge_DetectsANewLeaderThatLags(t *testing.T) {
 	})
 }
 
+// Two leaders in a row replicate only the no-op of their term. Neither lacks a write, so each must serve at once.
+func TestCheckAge_NewLeaderNeedsNoCommit(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var disks slowDisks
+		var dropsCommands atomic.Bool
+		c := startInmemCluster(t, 3, func(o *Options) {
+			disks.tune(o)
+			dropAppends(func(_ raft.ServerAddress, req *raft.AppendEntriesRequest) bool {
+				return dropsCommands.Load() && isLargerThan(req, 0)
+			})(o)
+		})
+		disks.set(10*time.Millisecond, c.members...) // the no-op leaves before the first command is stored
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		time.Sleep(time.Second)
+		dropsCommands.Store(true)
+
+		old := c.leader()
+		if err := old.running().raft.LeadershipTransfer().Error(); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 {
+			time.Sleep(2 * time.Second)
+			i := slices.IndexFunc(c.members, func(m *testMember) bool { return m.running() != nil && m.running().IsLeader() })
+			if i < 0 {
+				t.Fatal("no member leads")
+			}
+			if err := c.members[i].running().CheckAge(time.Millisecond); err != nil {
+				t.Errorf("CheckAge on the leader %s = %v, want nil", c.members[i].id, err)
+			}
+			c.members[i].kill()
+		}
+	})
+}
+
 func TestCheckAge_DetectsAStoppedFollowerWhileTheLogClockStandsStill(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		p := new(progressTest)

@@ -202,8 +202,8 @@ func (n *Node) sinceContact() time.Duration {
 	return max(0, time.Since(last))
 }
 
-// staleness estimates how far this member lags: the result of sinceContact, or on a follower or a new
-// leader the age of the last applied entry, if that is larger.
+// staleness estimates how far this member lags: the result of sinceContact, or the age of the last applied
+// entry, if that is larger and the member may lack acknowledged writes.
 func (n *Node) staleness() time.Duration {
 	isLeader := n.raft.State() == raft.Leader
 	silence := n.sinceContact()
@@ -211,9 +211,9 @@ func (n *Node) staleness() time.Duration {
 		return 1 << 62
 	}
 
-	// A leader has every acknowledged write once it has applied an entry of its term. A halted one
-	// never does, but keeps the leadership only if no voter is healthier, and must then still serve.
-	if _, term := n.db.Applied(); isLeader && (term == n.raft.CurrentTerm() || n.db.Health().Halted) {
+	// A leader has every acknowledged write once it has applied the entries of earlier terms. A halted
+	// one never does, but keeps the leadership only if no voter is healthier, and must then still serve.
+	if isLeader && (n.hasAppliedEarlierTerms() || n.db.Health().Halted) {
 		return silence
 	}
 
@@ -230,6 +230,23 @@ func (n *Node) staleness() time.Duration {
 		behind -= tickInterval
 	}
 	return max(silence, behind)
+}
+
+// hasAppliedEarlierTerms reports whether the state machine has applied every entry of the log that
+// precedes the current term. Unlike WaitLeading, it needs no commit, which takes long on slow disks.
+func (n *Node) hasAppliedEarlierTerms() bool {
+	current := n.raft.CurrentTerm()
+	for index, term := n.db.Applied(); term < current; index++ {
+		var next raft.Log
+		if err := n.logStore.Store.GetLog(index+1, &next); err != nil {
+			return errors.Is(err, raft.ErrLogNotFound)
+		}
+		if next.Term < current && next.Type != raft.LogNoop { // a no-op is never applied
+			return false
+		}
+		term = next.Term
+	}
+	return true
 }
 
 // Query runs a validated query on the local state, once that is as fresh as q.Read requires. It

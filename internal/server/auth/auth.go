@@ -222,7 +222,7 @@ func (a *Authorizer) identifyClient(r *http.Request, permission route.Permission
 		return nil, errNoCredentials(r, list)
 	case !diagnostic && a.IsOutdated():
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader, RetryAfterMs: api.ShortRetryMs},
-			"this member has had no contact with the leader for %v and cannot check for revoked tokens: try another member", maxTokenStaleness)
+			"this member has lagged or had no leader for %v, and cannot check for revoked tokens: try another member", maxTokenStaleness)
 	}
 	if c := a.tokenCache.callerBySecret(list, secret, a.cfg.Node.Now()); c != nil {
 		return c, nil
