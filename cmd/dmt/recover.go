@@ -35,7 +35,8 @@ func newRecoverCmd(s cli.Streams) *cobra.Command {
 		Short: "Restart a cluster from one member after losing its quorum",
 		Long: `Recover is for a cluster that has permanently lost a majority of its voters and cannot
 elect a leader. It makes one stopped survivor the only member; others can join later. It
-changes nothing on other machines.
+changes nothing on other machines. It also helps if a quorum runs, but elects no leader
+after a missed change of membership, and the other voters cannot be started.
 
 The survivor keeps its state file and every entry of its log, committed or not. An
 acknowledged write is preserved if this survivor was in the majority that stored it, so
