@@ -8,7 +8,7 @@ import (
 
 // Release is the version of this source tree. It equals the first heading of the changelog, and
 // names the packages.
-const Release = "0.10.1"
+const Release = "0.10.2"
 
 // Version returns Release, followed by "+" and the commit if that is known. The commit tells apart
 // the builds that the members of a cluster run.
