@@ -227,7 +227,7 @@ func (n *Node) explainNoLeader(s Status) string {
 	case reached < quorum:
 		return fmt.Sprintf("no quorum: %s reaches %d of %d voters, itself included, and %d are needed; start the others, or if they are lost for good, see \"dmt recover --help\"", s.ID, reached, voters, quorum)
 	default:
-		// An election never ends if a voter has missed a change of membership.
+		// An election may never end after a failed removal, or if a voter of 0.10.1 or earlier has missed a join.
 		advice := cmp.Or(n.describeSlowVotes(), `; if it does not end, start the other voters, or see "dmt recover --help"`)
 		return fmt.Sprintf("%s reaches %d of %d voters, which is a quorum: an election is in progress%s", s.ID, reached, voters, advice)
 	}

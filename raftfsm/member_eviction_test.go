@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -143,6 +144,9 @@ func TestRemoved_WhileItWasDown(t *testing.T) {
 				}
 				return ""
 			})
+			if err := f.of(gone.id); !strings.Contains(err.Error(), "dmt salvage") {
+				t.Errorf("%s: the member stops with %q, want the advice to salvage after a rollback", desc, err)
+			}
 			if list := c.leader().running().Members(); len(list) != 2 {
 				t.Errorf("%s: members after the removal: %+v", desc, list)
 			}
