@@ -251,7 +251,20 @@ func (s *sim) waitForLinearizableRead(m *simMember) bool {
 	return false
 }
 
-// converge waits until all members have applied the same index, and compares their content hashes.
+// checkConfigurations compares the configuration in each member's Raft with the leader's. The state can be right
+// although Raft has forgotten a change.
+func (s *sim) checkConfigurations() error {
+	leader := s.targetOf(simFault{leader: true})
+	want := leader.running().storedServers()
+	for _, m := range s.others(leader) {
+		if got := m.running().storedServers(); !slices.Equal(got, want) {
+			return fmt.Errorf("member %s has the configuration %v, but %s has %v", m.id, got, leader.id, want)
+		}
+	}
+	return nil
+}
+
+// converge waits until all members have the same applied index and configuration, and compares their content hashes.
 // It starts with a linearizable read, because freshly restarted members may be equal before they
 // have replayed their logs.
 func (s *sim) converge() bool {
@@ -280,11 +293,15 @@ func (s *sim) converge() bool {
 				}
 			}
 		}
-		if same {
+		err := s.checkConfigurations()
+		if !same {
+			err = fmt.Errorf("the members are at %v", indexes)
+		}
+		if err == nil {
 			return true
 		}
 		if time.Now().After(deadline) || !s.net.sleep(50*time.Millisecond) {
-			s.fail("the members are at %v, long after the faults%s", indexes, s.describeMembers())
+			s.fail("long after the faults, %w%s", err, s.describeMembers())
 			return false
 		}
 	}

@@ -110,6 +110,8 @@ func (s *sim) shrink() {
 	for _, m := range all {
 		s.retry("agree on the members", func(ctx context.Context) error { return s.checkMemberList(ctx, m, all) })
 	}
+	s.converge() // the next change would repair a forgotten one
+
 	for len(s.members()) > simMinMembers {
 		m := s.members()[0]
 		s.remove(m)

@@ -56,6 +56,14 @@ func (s *sim) runLostHistory(rnd *rand.Rand) {
 	if role == "removed" {
 		s.remove(outsider)
 	}
+
+	// Until its first health check, a leader continues its old log clock, and the lost history would look later.
+	s.retry("settle the clock", func(context.Context) error {
+		if !first.running().ClockSettled() && !second.running().ClockSettled() {
+			return errors.New("the log clock is behind")
+		}
+		return nil
+	})
 	lastPoint := latestSimPoint()
 	s.commitPoint(lastPoint)
 	s.deleteAll()
