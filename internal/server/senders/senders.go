@@ -43,6 +43,10 @@ const (
 
 	// maxQuotedRows bounds the rows that a warning or an error quotes.
 	maxQuotedRows = 3
+
+	// maxCopiedRejectedNames bounds the names in a refresh that nodes have rejected. With fewer, other members miss
+	// more warnings. With more, a refresh exceeds fetchTimeout on a narrow link, and they miss all.
+	maxCopiedRejectedNames = 256
 )
 
 // View is one member's view of the outcomes in the cluster. It is safe for concurrent use.
@@ -78,9 +82,29 @@ func New(node *raftfsm.Node, peers *peer.Pool, table *rejection.Table) *View {
 	return v
 }
 
-// Local returns rows of this member's table.
+// Local returns rows of this member's table. Only a refresh asks for notable rows, and gets a bounded part of them.
 func (v *View) Local(req *dmtv1.PeerSendersRequest) *dmtv1.PeerSendersResponse {
-	return &dmtv1.PeerSendersResponse{Outcomes: v.table.Rows(req.GetName(), req.GetNotableOnly()), Since: timestamppb.New(v.table.Since())}
+	rows := v.table.Rows(req.GetName(), req.GetNotableOnly())
+	if req.GetNotableOnly() {
+		rows = keepLatestRejectedNames(rows)
+	}
+	return &dmtv1.PeerSendersResponse{Outcomes: rows, Since: timestamppb.New(v.table.Since())}
+}
+
+// keepLatestRejectedNames enforces maxCopiedRejectedNames, and modifies its input. A name can have several rows.
+func keepLatestRejectedNames(rows []*dmtv1.SenderOutcome) []*dmtv1.SenderOutcome {
+	slices.SortFunc(rows, func(a, b *dmtv1.SenderOutcome) int { return b.GetLast().AsTime().Compare(a.GetLast().AsTime()) })
+
+	isKept := make(map[string]bool)
+	return slices.DeleteFunc(rows, func(r *dmtv1.SenderOutcome) bool {
+		if r.GetName() == "" || !api.IsNodeLoss(r.GetOutcome(), r.GetReason()) || !api.IsRejectedName(r.GetReason()) {
+			return false
+		}
+		if len(isKept) < maxCopiedRejectedNames {
+			isKept[r.GetName()] = true
+		}
+		return !isKept[r.GetName()]
+	})
 }
 
 type memberTable struct {
