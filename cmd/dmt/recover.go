@@ -49,9 +49,11 @@ Procedure:
      Choose the one whose last log entry has the highest term, then the highest index.
   3. On that survivor, run: dmt recover --dir DIR
      Then start it as before.
-  4. Delete the directories of all other members, including the other survivors.
-     Start each one with: dmt serve --dir NEW --join SURVIVOR-ADDRESS
-  5. Once they have joined, run "dmt verify" to compare their data.
+  4. On every other survivor, run: dmt salvage DIR --addr SURVIVOR-ADDRESS
+     If that fails, or lists anything that it cannot restore, move DIR aside and keep
+     it: it may have the last copy of some values. Otherwise delete it.
+  5. Start each other member with: dmt serve --dir NEW --join SURVIVOR-ADDRESS
+  6. Once they have joined, run "dmt verify" to compare their data.
 
 Members restarted with their old directories may still form a second cluster. It rejects
 values once it reaches the recovered member at its old address, and both sides raise the
@@ -59,9 +61,13 @@ alarm split_cluster. If it cannot reach that member, it serves queries and write
 several survivors were recovered and reach each other, only the latest accepts values.
 
 Recover first probes the other members, and fails if a quorum responds; use "dmt remove"
-in that case. It also verifies every page, record and log entry, and fails on corruption
-unless --accept-damage is given. Corrupt records then remain corrupt, and the log is
-truncated before its first corrupt entry. To get rid of corrupt records, use
+in that case. Members with an empty directory do not count. It warns if a running member
+seems to be ahead, but only step 2 compares the logs. With --dry-run or --force, the
+probe can only warn.
+
+Recover also verifies every page, record and log entry, and fails on corruption unless
+--accept-damage is given. Corrupt records then remain corrupt, and the log is truncated
+before its first corrupt entry. To get rid of corrupt records, use
 "dmt restore DIR/group-0/state.db --dir NEW --accept-damage" instead.`,
 		Example: "  dmt recover --dir dmt-data --dry-run\n  dmt recover --dir dmt-data",
 		Args:    cobra.NoArgs,
@@ -75,7 +81,7 @@ truncated before its first corrupt entry. To get rid of corrupt records, use
 	f := cmd.Flags()
 	f.StringVar(&a.dir, "dir", "", "data `directory` of the survivor")
 	f.BoolVar(&a.dryRun, "dry-run", false, "show the survivor's state without changing anything")
-	f.BoolVar(&a.force, "force", false, "skip the check for a quorum among the other members")
+	f.BoolVar(&a.force, "force", false, "recover even if the other members have a quorum, or cannot be probed")
 	f.BoolVar(&a.acceptCorruption, "accept-damage", false, "recover the readable part of a corrupt directory")
 	a.peerConnection.Certificates.Flags(cmd)
 	a.peerConnection.Token.Flags(cmd)
@@ -91,10 +97,9 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	if err != nil {
 		return err
 	}
-	if !a.dryRun && !a.force {
-		if err := checkNoQuorum(ctx, s, &a.peerConnection, &r); err != nil {
-			return err
-		}
+	ahead, err := checkOtherMembers(ctx, s, a, &r)
+	if err != nil {
+		return err
 	}
 	if !a.dryRun {
 		o.DryRun = false
@@ -115,7 +120,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	if a.dryRun || r.Alone {
 		return nil
 	}
-	_, err = fmt.Fprint(s.Out, cli.Printable(recoveryInstructions(a.dir, &r)))
+	_, err = fmt.Fprint(s.Out, cli.Printable(recoveryInstructions(a.dir, &r, ahead)))
 	return err
 }
 
@@ -183,75 +188,125 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 }
 
 // recoveryInstructions returns the operator's instructions for rebuilding the cluster after a recovery.
-func recoveryInstructions(dir string, r *raftfsm.Recovery) string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "\nnext:\n  1. start %s as before, with --dir %s\n", r.ID, shell.Quote(dir))
-	step := 2
-	for _, m := range r.Others {
-		fmt.Fprintf(&b, "  %d. delete the directory of %s; start it with an empty one: dmt serve --id %s --join %s\n", step, m.ID, shell.Quote(m.ID), shell.Quote(r.Address))
-		step++
+// ahead names the members that may be better survivors.
+func recoveryInstructions(dir string, r *raftfsm.Recovery, ahead []string) string {
+	var steps []string
+	if len(ahead) > 0 {
+		steps = append(steps, fmt.Sprintf("leave %s stopped; stop %s, and run there: dmt recover --dir DIR --dry-run\n"+
+			"     if a last log entry is later than term %d, index %d, recover the latest member, and follow its steps instead of these",
+			r.ID, strings.Join(ahead, " and "), r.LogTerm, r.LogLast))
 	}
-	fmt.Fprintf(&b, "  %d. dmt verify --addr %s\n", step, shell.Quote(r.Address))
+
+	// The probe misses a survivor that is stopped, or that joined while this member was down.
+	addr := shell.Quote(r.Address)
+	steps = append(steps,
+		fmt.Sprintf("stop all other survivors, then start %s as before, with --dir %s", r.ID, shell.Quote(dir)),
+		"on every other survivor, even one that is not listed here: dmt salvage DIR --addr "+addr+"\n"+
+			"     if that fails, or lists anything that it cannot restore, move DIR aside and keep it; otherwise delete it")
+	for _, m := range r.Others {
+		steps = append(steps, fmt.Sprintf("start %s with an empty directory and its usual flags: dmt serve --id %s --join %s", m.ID, shell.Quote(m.ID), addr))
+	}
+	steps = append(steps, "dmt verify --addr "+addr)
+
+	var b strings.Builder
+	b.WriteString("\nnext:\n")
+	for i, step := range steps {
+		fmt.Fprintf(&b, "  %d. %s\n", i+1, step)
+	}
+	b.WriteString("with TLS or tokens, salvage and verify also need --ca, and --cert and --key or an admin's --token-file\n")
 	return b.String()
 }
 
 // probeTimeout is the time allowed for each other member to respond to a status request.
 const probeTimeout = 2 * time.Second
 
-// checkNoQuorum returns an error if a quorum of the other voters is running, in which case recovery
-// is unnecessary.
-func checkNoQuorum(ctx context.Context, s cli.Streams, others *cli.Connection, r *raftfsm.Recovery) error {
-	voters, up := 0, []string(nil)
+// checkOtherMembers probes the other members, and warns of those that may have writes that the
+// survivor lacks. It returns their IDs. Except with --dry-run or --force, it fails if a member cannot
+// be probed, or if a quorum is running, in which case recovery is unnecessary.
+func checkOtherMembers(ctx context.Context, s cli.Streams, a *recoverArgs, r *raftfsm.Recovery) (ahead []string, err error) {
+	mayFail := !a.dryRun && !a.force
+	voters := 0
 	if r.Voter {
 		voters++
 	}
+
+	var up, notes []string
 	for _, m := range r.Others {
-		runs, err := isMemberRunning(ctx, others, m, r.ClusterID)
-		if err != nil {
-			return err
-		}
 		if m.Voter {
 			voters++
 		}
-		if runs && m.Voter {
+		st, err := probeMember(ctx, &a.peerConnection, m, r.ClusterID)
+		switch {
+		case err != nil && mayFail:
+			return nil, err
+		case err != nil:
+			notes = append(notes, fmt.Sprintf("warning: cannot tell whether %s is ahead: %v", m.ID, err))
+			continue
+		case st == nil:
+			continue
+		case len(st.Members) == 0:
+			// It has learned the cluster's ID from another member, but has no log and cannot vote.
+			notes = append(notes, fmt.Sprintf("member %s at %s is running with an empty directory, so it is no survivor", m.ID, m.Address))
+			continue
+		case st.AppliedIndex > r.LogLast || st.Term > r.LogTerm:
+			// A longer log proves nothing: the leader of a later term may have replaced its uncommitted end.
+			ahead = append(ahead, m.ID)
+			notes = append(notes, fmt.Sprintf("warning: member %s at %s is running, and may have writes that %s lacks: it is in term %d and has applied index %d, "+
+				"but the log of %[3]s ends at term %[6]d, index %[7]d. Before you start %[3]s, stop %[1]s, and recover that one instead if its --dry-run shows a later log entry",
+				m.ID, m.Address, r.ID, st.Term, st.AppliedIndex, r.LogTerm, r.LogLast))
+		default:
+			notes = append(notes, fmt.Sprintf("member %s at %s is running: stop it, and keep its directory for \"dmt salvage\"", m.ID, m.Address))
+		}
+		if m.Voter {
 			up = append(up, m.ID)
 		}
-		if runs {
-			cli.Notef(s.Err, "member %s at %s is running: stop it, and delete its directory before it rejoins", m.ID, m.Address)
+	}
+
+	// Unless the recovery is forced, omit the notes: they would stop a cluster that works.
+	if len(up) > voters/2 {
+		quorum := fmt.Sprintf("%d of %d voters are running (%s), which is a quorum, so no recovery is needed", len(up), voters, strings.Join(up, ", "))
+		if mayFail {
+			return nil, cli.Failuref("%s. Use \"dmt remove %s\" to remove this member, or --force to recover it as a separate cluster", quorum, shell.Quote(r.ID))
+		}
+		cli.Notef(s.Err, "warning: %s", quorum)
+		if a.dryRun {
+			return nil, nil
 		}
 	}
-	if len(up) > 0 && len(up) >= voters/2+1 {
-		return cli.Failuref("%d of %d voters are running (%s), which is a quorum, so no recovery is needed. Use \"dmt "+
-			"remove %s\" to remove this member, or --force to recover it as a separate cluster", len(up), voters, strings.Join(up, ", "), shell.Quote(r.ID))
+	for _, note := range notes {
+		cli.Notef(s.Err, "%s", note)
 	}
-	return nil
+	return ahead, nil
 }
 
-// isMemberRunning reports whether m responds at its address with the expected member and cluster
-// IDs.
-func isMemberRunning(ctx context.Context, others *cli.Connection, m raftfsm.Member, cluster string) (bool, error) {
+// probeMember returns the status of m, or nil unless it responds at its address with the expected
+// member and cluster IDs.
+func probeMember(ctx context.Context, others *cli.Connection, m raftfsm.Member, cluster string) (*client.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	o, err := others.Options()
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	c, err := client.New([]string{m.Address}, o)
 	if err != nil {
-		return false, err
+		return nil, err
 	}
 	defer func() { _ = c.Close(ctx) }() // the client has no buffered values to lose
 	st, err := c.Status(ctx)
 	if cli.IsDenied(err) {
-		return false, fmt.Errorf("member %s at %s is running: %w", m.ID, m.Address, err)
+		return nil, fmt.Errorf("member %s at %s is running: %w", m.ID, m.Address, err)
 	}
 	if err != nil && o.TLS != nil {
 		// The request may have failed only because the member uses other certificates or no TLS.
 		// Such a member may still be part of a quorum, so check whether its port is open.
 		if conn, dialErr := net.DialTimeout("tcp", m.Address, probeTimeout); dialErr == nil {
 			_ = conn.Close() // the connection was only a probe
-			return false, cli.Failuref("member %s at %s is listening but does not respond with these certificates; use other certificates, or --force if it is lost: %w", m.ID, m.Address, err)
+			return nil, cli.Failuref("member %s at %s is listening but does not respond with these certificates; use other certificates, or --force if it is lost: %w", m.ID, m.Address, err)
 		}
 	}
-	return err == nil && st.ID == m.ID && st.ClusterID == cluster, nil
+	if err == nil && st.ID == m.ID && st.ClusterID == cluster {
+		return st, nil
+	}
+	return nil, nil
 }

@@ -1,18 +1,22 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -120,7 +124,7 @@ func leaderOf(t *testing.T, members []*process) *process {
 }
 
 // A member that cannot be queried with the given certificates is not assumed to be lost.
-func TestIsMemberRunning_WithOtherCertificates(t *testing.T) {
+func TestProbeMember_WithOtherCertificates(t *testing.T) {
 	testenv.Long(t)
 	t.Parallel()
 	dir := t.TempDir()
@@ -131,11 +135,96 @@ func TestIsMemberRunning_WithOtherCertificates(t *testing.T) {
 	plain := httptest.NewServer(http.NotFoundHandler())
 	defer plain.Close()
 	member := raftfsm.Member{ID: "b", Address: plain.Listener.Addr().String()}
-	if runs, err := isMemberRunning(t.Context(), others, member, ""); err == nil {
-		t.Errorf("a member without TLS: runs: %v, want an error", runs)
+	if st, err := probeMember(t.Context(), others, member, ""); err == nil {
+		t.Errorf("a member without TLS: status %v, want an error", st)
 	}
 	plain.Close()
-	if runs, err := isMemberRunning(t.Context(), others, member, ""); runs || err != nil {
-		t.Errorf("a member that is down: runs: %v, %v", runs, err)
+	if st, err := probeMember(t.Context(), others, member, ""); st != nil || err != nil {
+		t.Errorf("a member that is down: status %v, %v", st, err)
+	}
+}
+
+// probedMember responds to the probe of a recovery with a fixed status.
+type probedMember struct {
+	dmtv1connect.UnimplementedTrackerHandler
+	status *dmtv1.StatusResponse
+}
+
+func (m probedMember) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
+	return m.status, nil
+}
+
+// The log of survivor a ends at term 3, index 20. Each case gives the status of the other two voters.
+func TestCheckOtherMembers_WarnsOrFails(t *testing.T) {
+	t.Parallel()
+	running := func(term, applied uint64) *dmtv1.StatusResponse {
+		return &dmtv1.StatusResponse{ClusterId: "ours", Term: term, AppliedIndex: applied, Members: []*dmtv1.Member{{Id: "a"}}}
+	}
+	empty := func() *dmtv1.StatusResponse { return &dmtv1.StatusResponse{ClusterId: "ours"} }
+	stranger := func() *dmtv1.StatusResponse { return &dmtv1.StatusResponse{ClusterId: "theirs", AppliedIndex: 99} }
+	const warning, quorum = "may have writes that a lacks", "which is a quorum"
+
+	for _, c := range []struct {
+		name          string
+		dryRun, force bool
+		b, c          *dmtv1.StatusResponse
+		ahead         []string
+		fails         bool
+		want, not     string // in the notes and the error
+	}{
+		{name: "level", b: running(3, 20), c: stranger(), want: "dmt salvage", not: "warning"},
+		{name: "later index", b: running(3, 21), c: stranger(), ahead: []string{"b"}, want: warning, not: "delete"},
+		{name: "shorter log of a later term", b: running(4, 15), c: stranger(), ahead: []string{"b"}, want: warning, not: "delete"},
+		{name: "dry run", dryRun: true, b: running(3, 21), c: stranger(), ahead: []string{"b"}, want: warning, not: "delete"},
+		{name: "two empty", b: empty(), c: empty(), want: "empty directory", not: quorum},
+		{name: "one empty", b: empty(), c: running(3, 21), ahead: []string{"c"}, want: warning, not: quorum},
+		{name: "quorum", b: running(3, 21), c: running(3, 20), fails: true, want: quorum, not: "directory"},
+		{name: "quorum in a dry run", dryRun: true, b: running(3, 21), c: running(3, 20), want: quorum, not: "stop"},
+		{name: "quorum with force", force: true, b: running(3, 21), c: running(3, 22), ahead: []string{"b", "c"}, want: warning, not: "delete"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			r := &raftfsm.Recovery{ID: "a", ClusterID: "ours", Voter: true, LogTerm: 3, LogLast: 20}
+			c.b.Id, c.c.Id = "b", "c"
+			for _, status := range []*dmtv1.StatusResponse{c.b, c.c} {
+				_, handler := dmtv1connect.NewTrackerHandler(probedMember{status: status})
+				server := httptest.NewUnstartedServer(handler)
+				server.Config.Protocols = new(http.Protocols)
+				server.Config.Protocols.SetHTTP1(true)
+				server.Config.Protocols.SetUnencryptedHTTP2(true)
+				server.Start()
+				defer server.Close()
+				r.Others = append(r.Others, raftfsm.Member{ID: status.GetId(), Address: server.Listener.Addr().String(), Voter: true})
+			}
+
+			// On a busy machine, a probe may time out.
+			err := await("the expected result", func() error {
+				var notes strings.Builder
+				ahead, err := checkOtherMembers(t.Context(), cli.Streams{Err: &notes}, &recoverArgs{dryRun: c.dryRun, force: c.force}, r)
+				text := fmt.Sprint(notes.String(), err)
+				if (err != nil) != c.fails || !slices.Equal(ahead, c.ahead) || !strings.Contains(text, c.want) || strings.Contains(text, c.not) {
+					return fmt.Errorf("checkOtherMembers = %v, %q; want %v, failure %t, and %q without %q", ahead, text, c.ahead, c.fails, c.want, c.not)
+				}
+				return nil
+			})
+			if err != nil {
+				t.Error(err)
+			}
+		})
+	}
+}
+
+// A probe that fails ends a recovery, but only warns with --dry-run or --force.
+func TestCheckOtherMembers_WithoutCredentials(t *testing.T) {
+	t.Parallel()
+	missing := filepath.Join(t.TempDir(), "missing")
+	r := &raftfsm.Recovery{ID: "a", Others: []raftfsm.Member{{ID: "b", Address: "127.0.0.1:1"}}}
+	for _, a := range []*recoverArgs{{}, {dryRun: true}, {force: true}} {
+		a.peerConnection.Certificates.Files = certs.Files{Cert: missing, Key: missing, CA: missing}
+		var notes strings.Builder
+		_, err := checkOtherMembers(t.Context(), cli.Streams{Err: &notes}, a, r)
+		warns := strings.Contains(notes.String(), "cannot tell whether b is ahead")
+		if want := a.dryRun || a.force; warns != want || (err == nil) != want {
+			t.Errorf("dry run %t, force %t: error %v, notes %q; want only a warning: %t", a.dryRun, a.force, err, notes.String(), want)
+		}
 	}
 }
