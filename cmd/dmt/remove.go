@@ -27,7 +27,8 @@ directory is left in place, but the cluster cannot use it again.
 
 During the alarm split_cluster, removing the restored or recovered member undoes its
 restore. The old members accept values again, and the restored cluster rejects them. Name
-only old members in --addr.
+only old members in --addr. Keep the removed member's directory for "dmt salvage": it may
+have the only copy of the values since the restore.
 
 On a terminal, remove asks for confirmation unless --yes is given.`,
 		Example: "  dmt remove member-3",

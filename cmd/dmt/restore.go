@@ -65,11 +65,14 @@ Tokens return to their state in the backup, so a token revoked since then is val
 again. Restore lists the valid tokens.
 
 A running cluster cannot be restored in place. Stop all members, restore one with
---force, delete the directories of the others, and let them rejoin. Old members that
-keep their directories reject values once they reach the restored one, and both sides
-raise the alarm split_cluster. It says how to keep the restore, or undo it. If several
-members were restored and reach each other, only the latest accepts values, and all
-raise that alarm.`,
+--force, and let the others rejoin with empty directories. The old directories have the
+only copy of the values since the backup. If you want those, copy the directories first,
+and see "dmt salvage --help".
+
+Old members that run on their directories reject values once they reach the restored one,
+and both sides raise the alarm split_cluster. It says how to keep the restore, or undo
+it. If several members were restored and reach each other, only the latest accepts
+values, and all raise that alarm.`,
 		Example: `  dmt restore dmt-2026-11-23.db --dir dmt-data
   dmt restore dmt-2026-11-23.db --dir drill --new-cluster
   gzip -dc today.db.gz | dmt restore --stdin --dir restored
@@ -152,7 +155,8 @@ func restoreDir(ctx context.Context, s cli.Streams, op *cli.Operation, a *restor
 	r, err := raftfsm.Restore(ctx, a.file, a.dir, o)
 	switch {
 	case errors.Is(err, raftfsm.ErrNotEmpty):
-		return r, cli.Failuref("%w; use another directory, or --force to overwrite it", err)
+		return r, cli.Failuref("%w; use another directory, or --force to overwrite it; "+
+			`if you want its values since the backup, first copy it for "dmt salvage"`, err)
 	case errors.Is(err, raftfsm.ErrDamaged):
 		return r, cli.Failuref("%w; if there is no intact backup, --accept-damage restores the readable part of a damaged one", err)
 	case err != nil:

@@ -57,6 +57,10 @@ Salvage reports the following, but cannot restore it:
     a file. Query it with "dmt query METRIC --file FILE", or create a cluster from it
     with "dmt restore FILE --dir NEW --new-cluster".
 
+Keep DIR if salvage fails or reports any of these, even if its exit code is 0. Keep it
+too if the lost writes may be over a week old: salvage can overlook those that are no
+longer in the log. Repeat any lost "dmt import".
+
 Salvage asks for confirmation on a terminal; scripts must pass --yes.`,
 		Example: "  dmt salvage dmt-data --dry-run\n  dmt salvage dmt-data --addr 127.0.0.1:7171 --yes",
 		Args:    cli.ExactArgs("DIR"),
@@ -135,7 +139,14 @@ func (a *salvageArgs) resubmitMissing(ctx context.Context, s cli.Streams, found 
 			err = fmt.Errorf("%w; the batches resubmitted so far are ingested; run salvage again to resume", err)
 		}
 	}
-	return errors.Join(a.showResubmitted(s, r), err, r.exitError())
+	err = errors.Join(a.showResubmitted(s, r), err, r.exitError())
+
+	// The exit code is 0 even if data remains behind, so say that the directory is still needed.
+	isIncomplete := r.Merged > 0 || r.Streams > 0 || r.Unclear.Values > 0 || r.Missing.Doubtful > 0 || len(r.Commands) > 0
+	if a.Format != "json" && (err != nil || isIncomplete) {
+		cli.Notef(s.Err, "keep %s: it may have data that salvage has not restored", a.dir)
+	}
+	return err
 }
 
 // stateFile returns the path of the state file in a member's data directory.
