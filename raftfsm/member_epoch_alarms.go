@@ -18,8 +18,8 @@ func (n *Node) epochAlarms() []Alarm {
 	ours, records := n.Identity().History, n.epochs.list()
 	if isUndone(records, ours) {
 		return []Alarm{{alarmSplitCluster, "the restore or recovery of this cluster was undone, so it rejects values: stop its members, " +
-			`run "dmt salvage DIR" against the old members, then delete the directory and start with --join; ` +
-			`to keep it after all, run "dmt backup" here and restore that backup`}}
+			`run "dmt salvage DIR" against the old members, and start with an empty directory and --join; ` + keepDirAdvice + "; " +
+			`to keep this cluster after all, run "dmt backup" here and restore that backup`}}
 	}
 
 	var alarms []Alarm
@@ -30,7 +30,7 @@ func (n *Node) epochAlarms() []Alarm {
 			earlier = append(earlier, s)
 		case isUndone(records, s.History) && !isUndone(s.LaterEpochs, s.History):
 			alarms = append(alarms, Alarm{alarmSplitCluster, fmt.Sprintf("%s at %s still accepts values, although its restore or recovery was undone: "+
-				`stop it, run "dmt salvage DIR" on it, then delete its directory and start it with --join`, s.ID, s.Address)})
+				"stop it, %s", s.ID, s.Address, salvageAdvice)})
 		}
 	}
 
@@ -106,10 +106,10 @@ func describeWaysOut(restoredAddress string, restoredIDs, oldAddresses []string)
 	removals := lists.Map(restoredIDs, func(id string) string {
 		return fmt.Sprintf(`"dmt remove %s --addr %s"`, shell.Quote(id), shell.Quote(strings.Join(oldAddresses, ",")))
 	})
-	return fmt.Sprintf(`to keep the restore at %s, stop all members that are not in its cluster, delete their directories and start them with --join `+
-		`(before that, "dmt salvage DIR --addr %s" can resubmit their later values); `+
+	return fmt.Sprintf(`to keep the restore at %s, stop all members that are not in its cluster, and start them with empty directories and --join `+
+		`(if you want their later values, first run "dmt salvage DIR --addr %s", and %s); `+
 		`to undo it, run %s, and the old members resume`,
-		restoredAddress, shell.Quote(restoredAddress), strings.Join(removals, " and "))
+		restoredAddress, shell.Quote(restoredAddress), keepDirAdvice, strings.Join(removals, " and "))
 }
 
 // describeStrangers returns an addition to the alarm no_leader. It names the servers of later epochs that
@@ -126,7 +126,7 @@ func (n *Node) describeStrangers() string {
 		return ""
 	}
 	return fmt.Sprintf(`; a restore or recovery runs on %s: if it is only a copy, take it out of --join; if it has replaced this cluster, `+
-		`stop this member, see "dmt salvage --help", then delete its directory and start it with --join`, strings.Join(strangers, " and "))
+		"stop this member, %s", strings.Join(strangers, " and "), salvageAdvice)
 }
 
 func sortedSet(list []string) []string { return slices.Compact(slices.Sorted(slices.Values(list))) }

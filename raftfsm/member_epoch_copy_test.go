@@ -339,7 +339,7 @@ func TestCopy_MemberWithoutAQuorumWaits(t *testing.T) {
 		m.start()
 		time.Sleep(2 * evictionCheckAfter)
 		if !slices.ContainsFunc(m.running().Status().AlarmDetails, func(a Alarm) bool {
-			return a.Name == "no_leader" && strings.Contains(a.Text, c.restored.addr+": if it is only a copy")
+			return a.Name == "no_leader" && strings.Contains(a.Text, c.restored.addr+": if it is only a copy") && strings.Contains(a.Text, keepDirAdvice)
 		}) {
 			t.Errorf("alarms %q, want no_leader to name the copy", m.running().Status().AlarmDetails)
 		}

@@ -167,7 +167,7 @@ func TestSplit_UndoTheRestore(t *testing.T) {
 		c.restored.start(withoutJoinList)
 		time.Sleep(healthCheckInterval + time.Second)
 		c.wantSplit("after its return", true, c.restored)
-		c.wantSplitAlarm(c.restored, "was undone", "dmt salvage")
+		c.wantSplitAlarm(c.restored, "was undone", "dmt salvage", keepDirAdvice)
 		time.Sleep(2 * healthCheckInterval)
 		c.wantSplitAlarm(c.old[0])
 		c.restored.kill()
@@ -329,7 +329,7 @@ func TestSplit_AlarmsAboutMembersThatDoNotCooperate(t *testing.T) {
 		time.Sleep(2 * healthCheckInterval)
 		c.undo()
 		time.Sleep(2 * healthCheckInterval)
-		c.wantSplitAlarm(c.old[0], "still accepts values")
+		c.wantSplitAlarm(c.old[0], "still accepts values", keepDirAdvice)
 
 		for _, m := range c.old {
 			m.kill()

@@ -66,7 +66,7 @@ func TestEpoch_OldMemberCannotRejoin(t *testing.T) {
 					if strings.HasPrefix(how, "with") || strings.HasPrefix(how, "where") || strings.HasPrefix(how, "and") || begin == "recover" {
 						eventually(t, 20*time.Second, func() string {
 							var later *HistoryError
-							if err := f.of(old.id); !errors.As(err, &later) || !strings.Contains(err.Error(), "delete its directory") {
+							if err := f.of(old.id); !errors.As(err, &later) || !strings.Contains(err.Error(), keepDirAdvice) {
 								return fmt.Sprintf("the old member stops with %v", err)
 							}
 							return ""

@@ -90,8 +90,8 @@ func (n *Node) checkStillInCluster(addrs []string, silent bool) error {
 		case leader.Differs || n.divergence.checkPeerDiverged(roster.ServerID(leader.ID, leader.UUID), leader.Committed) ||
 			index.Index < applied:
 			return fmt.Errorf("%w: the leader %s (commit index %d) lacks entries that %s has applied (index %d); "+
-				"run \"dmt salvage %s\" to recover them, then delete that directory and restart the member with --join",
-				ErrForgotten, leader.ID, index.Index, n.id, applied, shell.Quote(n.o.Dir))
+				"run \"dmt salvage %s\" to recover them, and restart the member with an empty directory and --join; %s",
+				ErrForgotten, leader.ID, index.Index, n.id, applied, shell.Quote(n.o.Dir), keepDirAdvice)
 		case silent && index.Term >= n.raft.CurrentTerm() && n.isFormerMember():
 			return ErrRemoved
 		case silent && n.isMember():

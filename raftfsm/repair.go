@@ -135,7 +135,7 @@ func (r *repairer) attempt(h storage.Health) error {
 		return errors.New("it is being verified again")
 	case r.memberFile.RepairsSince(h.FoundAt.Add(-repairWindow)) >= maxRepairs:
 		return fmt.Errorf("the damage has returned after %d repairs within a day; check the disk and the memory, "+
-			`then run "dmt remove %s" and start the member with an empty directory`, maxRepairs, shell.Quote(id))
+			`then run "dmt remove %s" and start the member with an empty directory; keep the old one for "dmt salvage"`, maxRepairs, shell.Quote(id))
 	case r.view.raft.State() == raft.Leader:
 		return errors.New("the member has yet to give up its leadership")
 	case time.Now().Before(r.retryAt):

@@ -354,6 +354,7 @@ func TestRepair_RepeatedDamageEndsInAnAlarm(t *testing.T) {
 		time.Sleep(2 * repairWindow)
 		r.startAll()
 		r.wantAlarm(bad, "returned after 3 repairs")
+		r.wantAlarm(bad, "dmt salvage")
 		r.wantRepairs(bad, 0)
 	})
 }

@@ -103,7 +103,8 @@ func migrateIfNeeded(ctx context.Context, g *boltfile.File, open boltfile.OpenFu
 	}
 	switch {
 	case errors.As(err, new(*DamagedError)):
-		err = fmt.Errorf("%w; the file is unchanged: continue with the previous release, or start this member from a backup or an empty directory", err)
+		err = fmt.Errorf("%w; the file is unchanged: continue with the previous release, "+
+			`or keep its directory for "dmt salvage", and start this member from a backup or an empty directory`, err)
 		fallthrough
 	case err != nil:
 		return nil, errors.Join(fmt.Errorf("migrate %s: %w", path, err), g.Close())

@@ -186,7 +186,8 @@ func TestMigrate_RejectsDamage(t *testing.T) {
 		edit(t, f.path, c.table, c.key, c.change)
 		f.content, _ = os.ReadFile(f.path) // wantUnchanged reports an error
 		var damaged *DamagedError
-		if _, err := Open(f.path, manualFlush(t)); !errors.As(err, &damaged) || damaged.Table != c.table || !strings.Contains(err.Error(), "unchanged") {
+		if _, err := Open(f.path, manualFlush(t)); !errors.As(err, &damaged) || damaged.Table != c.table || !strings.Contains(err.Error(), "unchanged") ||
+			!strings.Contains(err.Error(), "dmt salvage") {
 			t.Errorf("%s, key %x: Open = %v, want a DamagedError of that table", c.table, c.key, err)
 		}
 		if r, err := CheckFile(ctx, f.path, nil); err != nil || len(r.Damaged) == 0 || r.Damaged[0].Table != c.table {
