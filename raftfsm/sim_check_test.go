@@ -223,13 +223,14 @@ func (s *sim) checkEnd() {
 		if err := simReleased(m.running().Store()); err != nil {
 			s.fail("member %s at the end: %w", m.id, err)
 		}
-		if err := s.retired.checkCounts(m.running(), nil, 5*time.Second); err != nil {
+		if err := s.retired.checkCounts(m.running(), nil, s.scale(5*time.Second)); err != nil {
 			s.fail("member %s at the end: %w", m.id, err)
 		}
 		if _, _, err := m.running().Store().Nodes(context.Background(), simDeleted); !errors.Is(err, window.ErrUnknownMetric) {
 			s.fail("member %s still knows the deleted metric: %v", m.id, err)
 		}
-		if counts, err := simQueryCounts(m.running(), window.Linearizable, 5*time.Second); err != nil || !maps.Equal(counts, s.history.acked) {
+		counts, err := simQueryCounts(m.running(), window.Linearizable, s.scale(5*time.Second))
+		if err != nil || !maps.Equal(counts, s.history.acked) {
 			s.fail("member %s returns %v, %v at the end, want %v", m.id, counts, err, s.history.acked)
 		}
 	}
