@@ -36,7 +36,7 @@ func newRecoverCmd(s cli.Streams) *cobra.Command {
 		Long: `Recover is for a cluster that has permanently lost a majority of its voters and cannot
 elect a leader. It makes one stopped survivor the only member; others can join later. It
 changes nothing on other machines. It also helps if a quorum runs, but elects no leader
-after a missed change of membership, and the other voters cannot be started.
+after a failed removal, or a join that a member of 0.10.1 or earlier has missed.
 
 The survivor keeps its state file and every entry of its log, committed or not. An
 acknowledged write is preserved if this survivor was in the majority that stored it, so
@@ -251,8 +251,9 @@ func checkOtherMembers(ctx context.Context, s cli.Streams, a *recoverArgs, r *ra
 		case st.AppliedIndex > r.LogLast || st.Term > r.LogTerm:
 			// A longer log proves nothing: the leader of a later term may have replaced its uncommitted end.
 			ahead = append(ahead, m.ID)
-			notes = append(notes, fmt.Sprintf("warning: member %s at %s is running, and may have writes that %s lacks: it is in term %d and has applied index %d, "+
-				"but the log of %[3]s ends at term %[6]d, index %[7]d. Before you start %[3]s, stop %[1]s, and recover that one instead if its --dry-run shows a later log entry",
+			notes = append(notes, fmt.Sprintf("warning: member %s at %s is running, and may have writes that %s lacks: "+
+				"it is in term %d and has applied index %d, but the log of %[3]s ends at term %[6]d, index %[7]d. "+
+				"Before you start %[3]s, stop %[1]s, and recover that one instead if its --dry-run shows a later log entry",
 				m.ID, m.Address, r.ID, st.Term, st.AppliedIndex, r.LogTerm, r.LogLast))
 		default:
 			notes = append(notes, fmt.Sprintf("member %s at %s is running: stop it, and keep its directory for \"dmt salvage\"", m.ID, m.Address))
