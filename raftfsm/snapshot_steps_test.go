@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -168,4 +169,34 @@ func TestSnapshot_FailedWriteAtEachStepOfAnInstall(t *testing.T) {
 
 	f("once", func(step, failedStep int) bool { return step == failedStep })
 	f("from then on", func(step, failedStep int) bool { return step >= failedStep })
+}
+
+// A new member fails once to record its first snapshot in member.json. It must catch up on that, or it could not start
+// and be repaired after it has lost its state file.
+func TestSnapshot_FailedLogBaseIsWrittenLater(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := startCluster(t, 3, func(o *Options) { o.TrailingLogs, o.HoldLog = 1, -1 })
+		c.ingestMany(1, 1, 5, "n", 1)
+		snapshot(t, c.leader())
+
+		var failsNext atomic.Bool
+		m := c.add("d")
+		defer fileops.ObserveSyncs(m.dir, func(string) error {
+			if failsNext.Swap(false) {
+				return testenv.ErrSync
+			}
+			return nil
+		})()
+		m.start(joins(c.leader()), func(o *Options) { o.Logger = onMessage("state replaced", func() { failsNext.Store(true) }) })
+		c.ready()
+		c.ingest(testBatch(t, 1, 6, "n", 1))
+		c.awaitCounts(map[string]uint64{"n": 6})
+
+		m.kill()
+		if err := os.Remove(datadir.StatePath(m.dir)); err != nil {
+			t.Fatal(err)
+		}
+		m.start()
+		c.awaitCounts(map[string]uint64{"n": 6})
+	})
 }

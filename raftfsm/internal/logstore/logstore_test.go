@@ -312,6 +312,33 @@ func TestLogStore_TruncatesALongLogInSteps(t *testing.T) {
 	}
 }
 
+// flushedMember has flushed the entries up to index 7.
+type flushedMember struct{ recordingMember }
+
+func (*flushedMember) FlushedIndex() uint64 { return 7 }
+
+func TestLogStore_TruncationKeepsTheEntryAtTheFlushedIndex(t *testing.T) {
+	l, _ := logWithTenEntries(t)
+	l.Attach(new(flushedMember))
+	if err := l.DeleteRange(1, 7); err != nil || l.CachedFirstIndex() != 7 {
+		t.Errorf("DeleteRange(1, 7) = %v, and the log begins at %d, want 7", err, l.CachedFirstIndex())
+	}
+}
+
+func TestLogStore_HasConfigurationAfter(t *testing.T) {
+	l, _ := logWithTenEntries(t)
+	if err := l.StoreLog(&raft.Log{Index: 11, Term: 1, Type: raft.LogConfiguration}); err != nil {
+		t.Fatal(err)
+	}
+	appendLogs(t, l, 1, 12)
+
+	for index, want := range map[uint64]bool{0: true, 5: true, 10: true, 11: false, 12: false, 20: false} {
+		if got := l.HasConfigurationAfter(index); got != want {
+			t.Errorf("HasConfigurationAfter(%d) = %v, want %v", index, got, want)
+		}
+	}
+}
+
 // A truncation that races with a snapshot install may find the log empty. The member would mistake
 // that deletion for diverged logs.
 func TestLogStore_TruncationOfAnEmptiedLog(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // deliverSnapshot passes a snapshot to Raft, unless the log has its last entry and a later change of membership. Raft
@@ -27,14 +28,14 @@ func (in *inbox) deliverSnapshot(ctx context.Context, rpc raft.RPC, req *raft.In
 	}
 
 	// The leader reads the response only after it has sent all data. Other requests need not wait for that.
-	in.OnSnapshotDiscard(leader, index)
+	in.Logger.Info("incoming snapshot discarded: it would hide a change of membership", "from", roster.MemberID(leader), "index", index)
 	in.goroutines.Go(func() {
 		_, err := io.Copy(io.Discard, rpc.Reader)
 		rpc.Respond(&raft.InstallSnapshotResponse{Term: req.Term, Success: err == nil}, err)
 	})
 }
 
-// hasLastEntry asks Raft with a synthetic request whether the log has the last entry of a snapshot. Reading the log
+// hasLastEntry asks Raft with an empty append whether the log has the last entry of a snapshot. Reading the log
 // would miss the entries that Raft's main loop is still storing. The request commits nothing.
 func (in *inbox) hasLastEntry(ctx context.Context, req *raft.InstallSnapshotRequest) bool {
 	responses := make(chan raft.RPCResponse, 1)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
@@ -54,7 +55,6 @@ func TestInbox_SnapshotFailsOnlyWithoutData(t *testing.T) {
 
 func TestInbox_DiscardedSnapshotBlocksNothing(t *testing.T) {
 	withFake(t, raft.Follower, func(t *testing.T, f *fake, shim *Transport) {
-		shim.inbox.OnSnapshotDiscard = func(raft.ServerID, uint64) {}
 		synthetic, responses := sendSnapshot(t, f, shim, stallingSnapshot(shim))
 		synthetic.Respond(&response{Success: true}, nil)
 		f.incoming <- raft.RPC{Command: &request{}}
@@ -63,6 +63,19 @@ func TestInbox_DiscardedSnapshotBlocksNothing(t *testing.T) {
 		}
 		if r, want := <-responses, "leader@1: no progress for 30s"; fmt.Sprint(r.Error) != want {
 			t.Errorf("response = %+v, want the error %q", r, want)
+		}
+	})
+}
+
+// The log has a later configuration, but it follows another entry than the snapshot's last.
+func TestInbox_SnapshotOverAConflictingLogReachesRaft(t *testing.T) {
+	withFake(t, raft.Follower, func(t *testing.T, f *fake, shim *Transport) {
+		synthetic, responses := sendSnapshot(t, f, shim, strings.NewReader(""))
+		synthetic.Respond(&response{Success: false}, nil)
+		select {
+		case <-shim.Consumer():
+		case r := <-responses:
+			t.Errorf("the inbox has responded with %+v, want the snapshot to reach Raft", r.Response)
 		}
 	})
 }
