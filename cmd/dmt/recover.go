@@ -62,8 +62,7 @@ several survivors were recovered and reach each other, only the latest accepts v
 
 Recover first probes the other members, and fails if a quorum responds; use "dmt remove"
 in that case. Members with an empty directory do not count. It warns if a running member
-seems to be ahead, but only step 2 compares the logs. With --dry-run or --force, the
-probe can only warn.
+seems to be ahead, but only step 2 compares the logs. --dry-run and --force only warn.
 
 Recover also verifies every page, record and log entry, and fails on corruption unless
 --accept-damage is given. Corrupt records then remain corrupt, and the log is truncated

@@ -66,13 +66,11 @@ again. Restore lists the valid tokens.
 
 A running cluster cannot be restored in place. Stop all members, restore one with
 --force, and let the others rejoin with empty directories. The old directories have the
-only copy of the values since the backup. If you want those, copy the directories first,
-and see "dmt salvage --help".
-
-Old members that run on their directories reject values once they reach the restored one,
-and both sides raise the alarm split_cluster. It says how to keep the restore, or undo
-it. If several members were restored and reach each other, only the latest accepts
-values, and all raise that alarm.`,
+only copy of the values since the backup. If you want those, copy the directories first
+for "dmt salvage". Old members that run on their directories reject values once they
+reach the restored one, and both sides raise the alarm split_cluster. It says how to keep
+the restore, or undo it. If several members were restored and reach each other, only the
+latest accepts values, and all raise that alarm.`,
 		Example: `  dmt restore dmt-2026-11-23.db --dir dmt-data
   dmt restore dmt-2026-11-23.db --dir drill --new-cluster
   gzip -dc today.db.gz | dmt restore --stdin --dir restored
