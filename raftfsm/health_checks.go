@@ -23,6 +23,9 @@ func (n *Node) monitorMembers() {
 		// Check readiness here too, because Raft sends no observation when it adopts the
 		// configuration of an installed snapshot.
 		n.signalIfReady()
+		if n.logBaseFailed.Swap(false) && n.memberFile.SetLogBase(n.fsm.flushedState()) != nil {
+			n.logBaseFailed.Store(true) // storeLogBase has logged the first failure
+		}
 		n.forgetFormerMembers()
 		n.removalTracker.observe(n.db.RemovalsInProgress())
 		wait := healthCheckInterval

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -181,12 +182,7 @@ func TestSnapshot_FailedLogBaseIsWrittenLater(t *testing.T) {
 
 		var failsNext atomic.Bool
 		m := c.add("d")
-		defer fileops.ObserveSyncs(m.dir, func(string) error {
-			if failsNext.Swap(false) {
-				return testenv.ErrSync
-			}
-			return nil
-		})()
+		defer failSyncOnce(m.dir, &failsNext)()
 		m.start(joins(c.leader()), func(o *Options) { o.Logger = onMessage("state replaced", func() { failsNext.Store(true) }) })
 		c.ready()
 		c.ingest(testBatch(t, 1, 6, "n", 1))
@@ -198,5 +194,36 @@ func TestSnapshot_FailedLogBaseIsWrittenLater(t *testing.T) {
 		}
 		m.start()
 		c.awaitCounts(map[string]uint64{"n": 6})
+	})
+}
+
+// The retry must not wait for an append, which may be far off in an idle cluster.
+func TestSnapshot_FailedLogBaseIsRetriedAtOnce(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		var failsNext atomic.Bool
+		m := c.followers()[0]
+		m.stop()
+		n := m.start(func(o *Options) { o.Logger = onMessage("state replaced", func() { failsNext.Store(true) }) })
+		c.ingestMany(1, 1, 5, "n", 1)
+		c.awaitCounts(map[string]uint64{"n": 5})
+
+		defer failSyncOnce(m.dir, &failsNext)()
+		if _, err := delaySnapshot(t, c.leader(), m)(); err != nil {
+			t.Fatal(err)
+		}
+		synctest.Wait()
+		if got, want := n.memberFile.LogBase().Index, n.fsm.flushedState().Index; got != want || failsNext.Load() {
+			t.Errorf("member.json has the state at %d, want %d after one failed write", got, want)
+		}
+	})
+}
+
+// failSyncOnce fails the next sync in dir whenever failsNext is set.
+func failSyncOnce(dir string, failsNext *atomic.Bool) (stop func()) {
+	return fileops.ObserveSyncs(dir, func(string) error {
+		if failsNext.Swap(false) {
+			return testenv.ErrSync
+		}
+		return nil
 	})
 }
