@@ -51,7 +51,8 @@ Procedure:
      Then start it as before.
   4. On every other survivor, run: dmt salvage DIR --addr SURVIVOR-ADDRESS
      If that fails, or lists anything that it cannot restore, move DIR aside and keep
-     it: it may have the last copy of some values. Otherwise delete it.
+     it: it may have the last copy of some values. Otherwise delete it, unless the
+     recovered member was behind by over a week.
   5. Start each other member with: dmt serve --dir NEW --join SURVIVOR-ADDRESS
   6. Once they have joined, run "dmt verify" to compare their data.
 
@@ -201,7 +202,8 @@ func recoveryInstructions(dir string, r *raftfsm.Recovery, ahead []string) strin
 	steps = append(steps,
 		fmt.Sprintf("stop all other survivors, then start %s as before, with --dir %s", r.ID, shell.Quote(dir)),
 		"on every other survivor, even one that is not listed here: dmt salvage DIR --addr "+addr+"\n"+
-			"     if that fails, or lists anything that it cannot restore, move DIR aside and keep it; otherwise delete it")
+			"     if that fails, or lists anything that it cannot restore, move DIR aside and keep it;\n"+
+			"     otherwise delete it, unless "+r.ID+" was behind by over a week")
 	for _, m := range r.Others {
 		steps = append(steps, fmt.Sprintf("start %s with an empty directory and its usual flags: dmt serve --id %s --join %s", m.ID, shell.Quote(m.ID), addr))
 	}
