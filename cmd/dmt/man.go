@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
 // newManCmd returns the hidden command that generates man pages for release packages. Cobra's
@@ -54,7 +55,7 @@ func renderManPage(cmd *cobra.Command) []byte {
 	section := func(title string) { fmt.Fprintf(&b, ".SH %s\n", title) }
 	asIs := func(text string) { fmt.Fprintf(&b, ".nf\n%s\n.fi\n", escapeRoff(strings.Trim(text, "\n"))) }
 
-	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"Distributed Median Tracker\"\n", strings.ToUpper(manPageName(cmd)), "dmt "+cli.Release)
+	fmt.Fprintf(&b, ".TH %q 1 \"\" %q \"Distributed Median Tracker\"\n", strings.ToUpper(manPageName(cmd)), "dmt "+release.Current)
 	section("NAME")
 	fmt.Fprintf(&b, "%s \\- %s\n", escapeRoff(manPageName(cmd)), escapeRoff(cmd.Short))
 	section("SYNOPSIS")

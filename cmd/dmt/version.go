@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
 func newVersionCmd(s cli.Streams) *cobra.Command {
@@ -20,7 +21,7 @@ func newVersionCmd(s cli.Streams) *cobra.Command {
 			if c := cli.Commit(); c != "" {
 				commit = " commit " + c
 			}
-			_, err := fmt.Fprintf(s.Out, "dmt %s %s %s/%s%s\n", cli.Release, runtime.Version(), runtime.GOOS, runtime.GOARCH, commit)
+			_, err := fmt.Fprintf(s.Out, "dmt %s %s %s/%s%s\n", release.Current, runtime.Version(), runtime.GOOS, runtime.GOARCH, commit)
 			return err
 		},
 	}

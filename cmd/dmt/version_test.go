@@ -5,7 +5,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
 func TestRelease_MatchesTheDocuments(t *testing.T) {
@@ -20,8 +20,8 @@ func TestRelease_MatchesTheDocuments(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if match := regexp.MustCompile(pattern).FindStringSubmatch(string(text)); match == nil || match[1] != cli.Release {
-			t.Errorf("%s has %q, want version %s", path, match, cli.Release)
+		if match := regexp.MustCompile(pattern).FindStringSubmatch(string(text)); match == nil || match[1] != release.Current {
+			t.Errorf("%s has %q, want version %s", path, match, release.Current)
 		}
 	}
 }

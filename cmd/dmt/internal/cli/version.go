@@ -4,19 +4,16 @@ import (
 	"runtime/debug"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
-// Release is the version of this source tree. It equals the first heading of the changelog, and
-// names the packages.
-const Release = "0.10.2"
-
-// Version returns Release, followed by "+" and the commit if that is known. The commit tells apart
+// Version returns the release, followed by "+" and the commit if that is known. The commit tells apart
 // the builds that the members of a cluster run.
 func Version() string {
 	if commit := Commit(); commit != "" {
-		return Release + "+" + commit
+		return release.Current + "+" + commit
 	}
-	return Release
+	return release.Current
 }
 
 // pseudoVersion matches the end of a Go pseudo-version and captures its commit hash.
