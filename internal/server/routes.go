@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -54,9 +55,21 @@ func withProtocol(name string, routes []route.Route) []route.Route {
 	return routes
 }
 
+// withReleaseHeader spares clients and gateways the request for this server's version. The response to a batch
+// omits the header, because headers are most of a small node's traffic.
+func withReleaseHeader(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != dmtv1connect.TrackerIngestProcedure {
+			w.Header().Set(release.Header, release.Current)
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
 // trackerRoutes lists the RPCs of the public API.
 func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerOption) []route.Route {
 	_, tracker := dmtv1connect.NewTrackerHandler(handler, options)
+	tracker = withReleaseHeader(tracker)
 	rpc := func(procedure string, permission route.Permission, kind route.Kind) route.Route {
 		return route.Route{Pattern: procedure, Permission: permission, Kind: kind, Handler: tracker}
 	}
