@@ -125,20 +125,23 @@ func TestProtocol_ConcurrentRetriesAreRecordedOnce(t *testing.T) {
 	})
 }
 
-func TestIngestForwardedPoints_UnderstandsOtherVersions(t *testing.T) {
+func TestIngestForwardedPoints_ChoosesTheDecoderByName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rc := newTestReceiver(t, validate.Limits{})
 		for _, name := range []string{otlpProtocolName, remoteWriteV1ProtocolName} {
 			rc.HTTPHandler(Protocol{Name: name, Decode: func(Payload) ([]intake.Point, Report, error) { return nil, &wordReport{name}, nil }})
 		}
-		for want, req := range map[string]*dmtv1.PeerExportRequest{"otlp": {}, "remote_write": {Prometheus: true}} {
-			if res, err := rc.IngestForwardedPoints(t.Context(), req); err != nil || string(res.GetBody()) != want {
-				t.Errorf("IngestForwardedPoints(%v) = %v, %v, want the decoder %s", req, res, err, want)
+		for _, name := range []string{otlpProtocolName, remoteWriteV1ProtocolName} {
+			res, err := rc.IngestForwardedPoints(t.Context(), &dmtv1.PeerExportRequest{Protocol: name})
+			if err != nil || string(res.GetBody()) != name {
+				t.Errorf("IngestForwardedPoints(protocol %q) = %v, %v, want that decoder", name, res, err)
 			}
 		}
-		_, err := rc.IngestForwardedPoints(t.Context(), &dmtv1.PeerExportRequest{Protocol: "future"})
-		if connect.CodeOf(err) != connect.CodeUnimplemented {
-			t.Errorf("IngestForwardedPoints(unknown protocol) = %v, want unimplemented", err)
+		for _, name := range []string{"", "future"} {
+			_, err := rc.IngestForwardedPoints(t.Context(), &dmtv1.PeerExportRequest{Protocol: name})
+			if connect.CodeOf(err) != connect.CodeUnimplemented {
+				t.Errorf("IngestForwardedPoints(protocol %q) = %v, want unimplemented", name, err)
+			}
 		}
 	})
 }

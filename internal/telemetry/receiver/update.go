@@ -10,7 +10,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -83,7 +82,7 @@ func (u *streamUpdate) prepareBatch(rc *Receiver, v *entryLimits, stored storage
 		if err != nil {
 			return err
 		}
-		if ok, err := u.addPointResult(v, i, p.Metric, r); err != nil {
+		if ok, err := u.addPointResult(v, i, r); err != nil {
 			return err
 		} else if !ok {
 			continue
@@ -132,9 +131,8 @@ func isRejectedConflict(p *intake.Point, verdict stream.Verdict) bool {
 // addPointResult adds the new values of point i to the batch, and records the point's outcome. It
 // returns false if the values are rejected for their time. The caller must then not advance the
 // checkpoint, so that a later point can bring them.
-func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metric, r stream.Result) (bool, error) {
+func (u *streamUpdate) addPointResult(v *entryLimits, i int, r stream.Result) (bool, error) {
 	p, o := u.points[i], &u.outcomes[i]
-	p.Metric = metric
 	*o = pointOutcome{
 		verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid, values: r.Omitted,
 		completesBaseline: r.CompletesBaseline, sideStream: r.SideStream, awaits: r.Awaits,
@@ -157,7 +155,8 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, metric window.Metri
 			return false, err
 		}
 		if rejection != nil {
-			u.rejectPoint(i, rejection)
+			o.rejection = rejection
+			u.batch.CountRejected(rejection.Reason)
 			return false, nil
 		}
 		o.values = r.NewValues.Count()
@@ -195,11 +194,6 @@ func (u *streamUpdate) addValues(v *validate.Validator, p intake.Point, since in
 		GapSeconds: possibleGapSeconds(v, p, since),
 	})
 	return nil, nil
-}
-
-func (u *streamUpdate) rejectPoint(i int, rejection *intake.Rejection) {
-	u.outcomes[i].rejection = rejection
-	u.batch.CountRejected(rejection.Reason)
 }
 
 // setCheckpoints adds checkpoint writes to the batch. It rejects the batch if a checkpoint is too

@@ -89,7 +89,7 @@ func (d *decoder) readMetadataV1(b []byte) error {
 		return nil
 	})
 	d.request.Report.countIgnored(Metadata, 1)
-	if kind == gaugeHistogramType && d.acceptsClassic() {
+	if kind == gaugeHistogramType && !d.options.IgnoreClassic {
 		if m, err := intake.Metric(string(name), nil); err == nil {
 			d.request.Classic.GaugeNames = append(d.request.Classic.GaugeNames, m.Name())
 		}
