@@ -110,10 +110,6 @@ func (db *DB) installFile(file *boltfile.File, l *loadedFile) {
 	db.flusher.onDamage = func(err error) { db.health.recordDamage(db.file, err, false) }
 	db.health.setFile(file)
 	db.publishFlushedState()
-
-	if db.holdsLayout && l.state.archive.exists() && l.cluster.Format < ClusterFormat8 {
-		db.log.Warn("the upgrade is not held: the state file already has an archive, which version 0.4.0 cannot read", "path", db.path)
-	}
 }
 
 // publishFlushedState copies the flusher's results for those who do not hold writeLock. Both locks are held.

@@ -95,7 +95,7 @@ func (db *DB) findDeletion() *DamagedError {
 	return nil
 }
 
-// HasArchive reports whether the file has an archive, which releases up to 0.4.0 cannot read.
+// HasArchive reports whether the file has an archive.
 func (db *DB) HasArchive() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()

@@ -51,8 +51,8 @@ type Options struct {
 	// IsLost means that the file once held a state, but is now missing or empty. Open then halts the DB,
 	// instead of starting with an empty state. It requires OnHealthChange.
 	IsLost bool
-	// HoldUpgrade keeps a file that has no archive readable for release 0.4.0. All metrics and nodes that it
-	// ever had then stay in memory. A member of a cluster also holds the cluster format.
+	// HoldUpgrade keeps a file that has no archive in layout 2. All metrics and nodes that it ever had then stay
+	// in memory. It is for offline tools, which leave the conversion to the member that later runs on the file.
 	HoldUpgrade bool
 	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics, and in one delete,
 	// quarantine or release; see CheckRemovalSize. Zero or less means no limit.
@@ -200,7 +200,7 @@ func (db *DB) compactAtOpen(g *boltfile.File) (*boltfile.File, error) {
 // OpenReadOnly opens a state file, such as a backup, for queries. No process may be writing it, and
 // it is never modified. Writes fail with ErrReadOnly, and so do queries of a metric with an
 // unfinished delete. Between the steps of a delete, quarantine or release, Metrics and Walk return its
-// partial result, and Stats.RemovalBacklog is not 0. A file of an earlier release is read through a temporary
+// partial result, and Stats.RemovalBacklog is not 0. A file of layout 1 is read through a temporary
 // converted copy.
 func OpenReadOnly(path string) (*DB, error) {
 	g, err := boltfile.OpenToRead(path)

@@ -18,7 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A file of an earlier release may have more metrics than fit into memory. The conversion therefore
+// A file without an archive may have more metrics than fit into memory. The conversion therefore
 // archives the idle ones before the file is loaded, in place and in small transactions. Each step can be
 // repeated, so after a crash or a full disk the next start continues.
 
@@ -51,7 +51,7 @@ func (c *archiveConversion) runIfNeeded(onlyFinish bool) error {
 	}
 
 	began := time.Now()
-	c.log.Info("archiving past label sets and nodes; releases up to 0.4.0 cannot open the file from now on",
+	c.log.Info("converting the state file: archiving past label sets and nodes",
 		"label_sets", c.idleMetrics.Count, "nodes", rows.GroupSize*len(c.idleGroups))
 	if err == nil {
 		err = c.run()

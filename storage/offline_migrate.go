@@ -25,7 +25,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A file with the table layout of earlier releases (layout 1) is never read in place. It is
+// A file of layout 1 is never read in place. It is
 // converted into a new file, which is synced and then renamed over it. Until that rename the old
 // file is unchanged, so a crash costs only time.
 
@@ -54,12 +54,11 @@ func MigrationBytes(path string) int64 {
 	return maxMigratedSizeBytes(size - free)
 }
 
-// Migrate converts a state file of an earlier release to the current layout. The file must not be
+// Migrate converts a state file of layout 1 to the current layout. The file must not be
 // open. A current file is left unchanged. Open and Replace migrate automatically.
 //
 // It needs free disk space of about the size of the file, and checks that first. After an error or
-// a crash the file is either unchanged or fully converted. Earlier releases reject a converted
-// file. log receives the progress, and may be nil.
+// a crash the file is either unchanged or fully converted. log receives the progress, and may be nil.
 func Migrate(ctx context.Context, path string, log *slog.Logger) error {
 	if _, err := os.Stat(path); err != nil {
 		return err
@@ -181,7 +180,7 @@ func migrateToTempFile(c *layoutMigration) (path string, err error) {
 		}
 	}
 	if err != nil {
-		return "", fmt.Errorf("create a temporary converted copy to read a file of an earlier release (set TMPDIR to use another directory): %w",
+		return "", fmt.Errorf("create a temporary converted copy to read a file of an older layout (set TMPDIR to use another directory): %w",
 			errors.Join(dirErrs...))
 	}
 	path = file.Name()
@@ -199,7 +198,7 @@ func migrateToTempFile(c *layoutMigration) (path string, err error) {
 	return path, nil
 }
 
-// openMigratedCopy closes a file of an earlier release and opens a converted copy. It returns the
+// openMigratedCopy closes a file of layout 1 and opens a converted copy. It returns the
 // copy's path, or "" if the open copy could already be unlinked.
 func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err error) {
 	path, err = migrateToTempFile(newLayoutMigration(context.Background(), old))
@@ -215,7 +214,7 @@ func openMigratedCopy(old *boltfile.File) (g *boltfile.File, path string, err er
 	return g, path, nil
 }
 
-// layoutMigration copies a file with the table layout of earlier releases into an empty file. It
+// layoutMigration copies a file of layout 1 into an empty file. It
 // verifies every record that it re-encodes, and that no fleet row is missing, so that new checksums
 // do not hide old corruption. Other records keep their checksums.
 type layoutMigration struct {

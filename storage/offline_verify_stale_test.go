@@ -112,7 +112,7 @@ func TestDigests_WaitForFormat7(t *testing.T) {
 	editFile(t, streamTo(t, newFleetDB(t, manualFlush(t), ClusterFormat6, 1).DB), func(w *rows.Writer) error {
 		return w.Tx.ForEach(func(name []byte, table *bbolt.Bucket) error {
 			if table.Sequence() != 0 {
-				t.Errorf("%s has a digest, which an earlier release would not maintain", name)
+				t.Errorf("%s has a digest, want none before format 7", name)
 			}
 			return nil
 		})

@@ -85,7 +85,6 @@ func TestLowResolution_EndsWithTheDeleteOfAnEmptyArchivedMetric(t *testing.T) {
 	}
 }
 
-// Release 0.5.0 would not find the low-resolution spans of an archived metric.
 func TestConversion_KeepsLowResolutionSpansInMemoryBeforeFormat9(t *testing.T) {
 	t.Parallel()
 	db := newCoarsenedDB(t, ClusterFormat8)

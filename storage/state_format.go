@@ -65,7 +65,7 @@ func (f ClusterFormat) archivesLowResolution() bool { return f >= ClusterFormat9
 type tableLayout uint8
 
 const (
-	layoutUnpacked tableLayout = 1 // layout of earlier releases; package layout1 describes it
+	layoutUnpacked tableLayout = 1 // written by releases 0.1.0 and 0.2.0; package layout1 describes it
 	layoutPacked   tableLayout = 2
 	layoutArchived tableLayout = 3 // layout 2 and an archive; a file has it from its first archiving on
 )

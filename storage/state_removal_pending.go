@@ -156,7 +156,7 @@ func (r *removal) appendQuarantineFields(b []byte) []byte {
 }
 
 // readRemoval decodes one removal, and checks it against the state's numbers of metrics, nodes and
-// tiers. It shares an equal set of nodes with the previous removal, because releases up to 0.5.0 repeat the
+// tiers. It shares an equal set of nodes with the previous removal, because a file of 0.5.0 or earlier repeats the
 // set of a command for each of its metrics.
 func readRemoval(r *binread.Reader, previous *removal, metrics, nodes uint32, tiers int) removal {
 	m := removal{logIndex: r.Uvarint("index of a delete"), metric: uint32(r.Number("metric", math.MaxUint32))}

@@ -107,7 +107,6 @@ func TestRemovalSteps_OfWideSelectorsChangeNoResult(t *testing.T) {
 	}
 }
 
-// Release 0.5.0 would not find the low-resolution spans of an archived metric.
 func TestArchive_KeepsLowResolutionSpansInMemoryBeforeFormat9(t *testing.T) {
 	t.Parallel()
 	f := ageFleet(t, 3)
@@ -414,7 +413,7 @@ func TestRemoval_StoresOnlyTheNodesThatLoseValues(t *testing.T) {
 	}
 }
 
-// Release 0.5.0 stores all selected nodes for each label set, which can make the state record larger than the memory.
+// A file of 0.5.0 has all selected nodes for each label set, which can make the state record larger than the memory.
 func TestRemoval_FinishesAnOversizedRecordAtOnce(t *testing.T) {
 	const labelSets, nodes = 1200, 30_000
 	db := newStepsDB(t, labelSets)

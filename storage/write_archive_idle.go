@@ -20,7 +20,7 @@ import (
 // archivePolicy says when a pass is worth its cost. Tests make the numbers small.
 type archivePolicy struct {
 	// A pass needs minIdle idle metrics or nodes, and an eighth of the resident ones. The first pass needs
-	// minIdleAtFirst, so that a small file keeps the layout that earlier releases can read.
+	// minIdleAtFirst, so that a small file does without an archive.
 	minIdle, minIdleAtFirst int
 	// maxPerPass limits the metrics of a pass, and its nodes. Each metric needs about 1.5 KiB meanwhile, but
 	// each pass blocks Apply while it rebuilds the indexes of the remaining ones.

@@ -84,8 +84,7 @@ type Result struct {
 	CoveredSeconds int64
 	// Units lists the units that the senders of the group's values state, in sorted order. The empty
 	// string stands for values without one. It describes the group over the whole query, so its
-	// results may share the slice. It is nil if a server of version 0.5.0 or older answers. Through a
-	// newer gateway, such a cluster adds the empty string only to a group without a stated unit.
+	// results may share the slice.
 	Units []string
 	// Count is the number of values that the result summarises. It is never 0.
 	Count    uint64

@@ -25,7 +25,7 @@ type Completeness struct {
 	// MissingNodes lists up to MaxMissingNamed missing nodes, sorted by name.
 	MissingNodes []MissingNode
 	// Replaced counts the missing nodes whose place a new node of the same service has taken, as in a
-	// roll-out. The other fields include them. Servers up to version 0.6.0 leave it 0.
+	// roll-out. The other fields include them.
 	Replaced int
 	// NotReplaced is like MissingNodes, without the replaced nodes. It is nil if Replaced is 0; see Lost.
 	NotReplaced []MissingNode

@@ -18,9 +18,9 @@ const (
 	Monthly
 	// Daily is only the unit of a CalendarPeriod. A query rejects it as its steps.
 	Daily
-	// Quarterly steps begin on the first of January, April, July and October. Servers up to version 0.8.0 reject them.
+	// Quarterly steps begin on the first of January, April, July and October.
 	Quarterly
-	// Yearly steps begin on the first of January. Servers up to version 0.8.0 reject them.
+	// Yearly steps begin on the first of January.
 	Yearly
 )
 
@@ -84,7 +84,7 @@ func (c CalendarStep) startOf(ordinal int64) int64 {
 
 // CalendarPeriod names a day ("2026-11-23"), an ISO 8601 week ("2026-W48"), a month ("2026-11"), a quarter
 // ("2026-Q4") or a year ("2026"). It may also be "today", "yesterday", or "this-" or "last-" followed by "week",
-// "month", "quarter" or "year". Servers up to version 0.6.0 reject days and quarters, and up to 0.7.0 years.
+// "month", "quarter" or "year".
 type CalendarPeriod string
 
 // Span returns the time of the period in a zone. Errors are *InputErrors with the field "period".

@@ -173,7 +173,7 @@ type Query struct {
 	Closed Closed
 
 	// OnlySeries, unless empty, lets a query with steps omit the results of all other series. Unlike Nodes or a
-	// narrower selector, it changes neither the steps nor the span. Servers up to version 0.7.0 ignore it.
+	// narrower selector, it changes neither the steps nor the span.
 	OnlySeries []ResultSeries
 }
 

@@ -56,5 +56,5 @@ func ClusterPin(clusterID, epoch string) string {
 const PinnedRoot = "/pinned/"
 
 // PinnedPrefix returns the prefix of the path of a Tracker RPC that only members with the pin serve. It is
-// not a header, because an older release would ignore that and run the request.
+// not a header, because a server that ignored or never received the header would run the request.
 func PinnedPrefix(pin string) string { return PinnedRoot + url.PathEscape(pin) }

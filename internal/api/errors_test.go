@@ -77,7 +77,7 @@ func TestCauseOf_IsTheMessageWithoutTheField(t *testing.T) {
 	for _, err := range []error{
 		FieldError(connect.CodeInvalidArgument, detail, "is %s", "zero"),
 		Error(connect.CodeInvalidArgument, withCause, "any wording that is zero around it"),
-		Error(connect.CodeInvalidArgument, detail, "step: is zero"), // as from 0.5.0
+		Error(connect.CodeInvalidArgument, detail, "step: is zero"), // the detail does not locate the cause
 	} {
 		if got := CauseOf(err); got != "is zero" {
 			t.Errorf("CauseOf(%v) = %q, want %q", err, got, "is zero")

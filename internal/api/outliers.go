@@ -42,8 +42,8 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	return o, nil
 }
 
-// OutliersToProto converts an outliers query that passes Check to its request. now resolves a period, which an
-// older member would ignore.
+// OutliersToProto converts an outliers query that passes Check to its request. A period is sent as its span
+// at the time now.
 func OutliersToProto(o window.OutliersQuery, now time.Time) *dmtv1.OutliersRequest {
 	if o.Period != "" {
 		o, _ = o.Check(now, 1)

@@ -30,7 +30,7 @@ func SketchesToProto(query window.Query, now time.Time) (*dmtv1.SketchesRequest,
 	if err != nil {
 		return nil, err
 	}
-	if query.Period != "" { // an older member would ignore it
+	if query.Period != "" { // the request has only its span
 		query.Span = valid.Span
 	}
 

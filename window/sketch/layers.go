@@ -25,8 +25,7 @@ type layerSet struct {
 }
 
 // Layered reports whether the sketch has layers of external bins, explicit buckets, or a sum
-// reported by a sender. A layered sketch uses version 2 of the encoding, which releases up to 0.2.0
-// cannot read.
+// reported by a sender. A layered sketch uses version 2 of the encoding.
 func (s *Sketch) Layered() bool { return s.layerSet != nil }
 
 // Separate protects finer sketches from being coarsened by a merge with s. If the values of s were

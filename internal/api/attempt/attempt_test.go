@@ -82,7 +82,7 @@ func (f *fixture) expect(kind Kind, sizeBytes int, stallsBy time.Duration) {
 	}
 }
 
-// working returns a ready server of an earlier release, which needs d for a request.
+// working returns a ready server that ignores the headers of this package, and needs d for a request.
 func working(d time.Duration) http.HandlerFunc {
 	return func(_ http.ResponseWriter, r *http.Request) {
 		io.Copy(io.Discard, r.Body)

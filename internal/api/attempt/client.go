@@ -188,8 +188,8 @@ func SendQueueBytes(conn net.Conn) int {
 }
 
 // newAckPoller returns a function that records progress if TCP has delivered more of a large request since the
-// previous call. That stands in for the reports of a proxy or an older release, because on a narrow link a probe
-// waits behind the upload.
+// previous call. That stands in for the reports that a proxy prevents, because on a narrow link a probe waits
+// behind the upload.
 func (a *attempt) newAckPoller(queueBytes func(net.Conn) int) (poll func()) {
 	var previous int
 	return func() {

@@ -14,7 +14,7 @@
 //	            Dmt-Find-Attempt: <ID>
 //	response    Dmt-Attempt: running | lost | unknown
 //
-// Releases up to 0.7.0 ignore all these headers, and answer a probe as a readiness check.
+// A server that does not get these headers answers a probe as a readiness check.
 package attempt
 
 import (

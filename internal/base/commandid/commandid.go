@@ -11,7 +11,7 @@ import (
 // ID is the same in all attempts of a command. It is no secret, and grants nothing.
 type ID uint64
 
-// None is the ID of a command that has none, such as one from release 0.5.0.
+// None is the ID of a command that has none, such as a plain HTTP request.
 const None ID = 0
 
 // New returns a random ID other than None.

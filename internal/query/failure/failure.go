@@ -26,7 +26,6 @@ const (
 )
 
 // defaultConditions defines a failed request. Each condition has its own label, and needs a value of it.
-// A response lists them, and version 0.7.0 accepts at most 16 back.
 var defaultConditions = []string{
 	ErrorTypeLabel + `!=""`,
 	`code=~"` + httpServerErrors + `"`,

@@ -1,8 +1,8 @@
 // Package slo qualifies the verdict on an objective. It finds the failed requests, the time without values, and
 // the bin that leaves a verdict undecided.
 //
-// It uses only ordinary queries, so it works with gateways and older members. Each function starts from a query
-// and its answer, and reads the same window again in another way.
+// It uses only ordinary queries, so it works with gateways too. Each function starts from a query and its answer,
+// and reads the same window again in another way.
 package slo
 
 import (

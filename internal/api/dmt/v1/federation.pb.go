@@ -359,7 +359,7 @@ type BeginResponse struct {
 	// In the syntax of a retention file.
 	Tiers    string `protobuf:"bytes,4,opt,name=tiers,proto3" json:"tiers,omitempty"`
 	Retained *Grid  `protobuf:"bytes,5,opt,name=retained,proto3" json:"retained,omitempty"`
-	// stale_notice is a whole sentence, for gateways up to 0.5.0.
+	// stale_cause as a whole sentence. Gateways of 0.10.2 read it to tell whether the data is stale.
 	StaleNotice string `protobuf:"bytes,6,opt,name=stale_notice,json=staleNotice,proto3" json:"stale_notice,omitempty"`
 	StaleCause  string `protobuf:"bytes,70,opt,name=stale_cause,json=staleCause,proto3" json:"stale_cause,omitempty"`
 	HasTokens   bool   `protobuf:"varint,7,opt,name=has_tokens,json=hasTokens,proto3" json:"has_tokens,omitempty"`
@@ -709,15 +709,14 @@ type ReadRequest struct {
 	ByNode    bool             `protobuf:"varint,11,opt,name=by_node,json=byNode,proto3" json:"by_node,omitempty"`
 	Limit     uint32           `protobuf:"varint,12,opt,name=limit,proto3" json:"limit,omitempty"`
 	Time      int64            `protobuf:"zigzag64,13,opt,name=time,proto3" json:"time,omitempty"`
-	// With LIVE_UNTIL, asks for DB.Arrivals instead, as one row. A member of 0.4.0
-	// ignores this field, whereas it would reject a new kind.
+	// With LIVE_UNTIL, asks for DB.Arrivals instead, as one row.
 	Arrivals bool `protobuf:"varint,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
-	// With arrivals: the gateway infers the senders' cycles itself. One of 0.5.0 does not.
+	// Always set with arrivals. A member of 0.10.2 reads it, and otherwise also infers the senders' cycles.
 	InfersCycles bool `protobuf:"varint,15,opt,name=infers_cycles,json=infersCycles,proto3" json:"infers_cycles,omitempty"`
-	// With NAMES, asks for DB.ExpiredNames instead. A member of 0.5.0 ignores this field, and so sets no Row.expired.
+	// With NAMES, asks for DB.ExpiredNames instead.
 	Expired bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
 	// If present, a listing waits only for the deletes and quarantines of these names, and reports the others in
-	// ReadHead.omitted. A member of 0.6.0 ignores this field, and waits for all.
+	// ReadHead.omitted.
 	AwaitedNames  *Texts `protobuf:"bytes,17,opt,name=awaited_names,json=awaitedNames,proto3" json:"awaited_names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1073,17 +1072,16 @@ func (x *MetricSearch) GetWords() []string {
 
 // PartialsOptions is federation.Options, with the windows of a storage.WindowsQuery.
 type PartialsOptions struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Windows      []*TimeSpan            `protobuf:"bytes,1,rep,name=windows,proto3" json:"windows,omitempty"`
-	CountsOnly   bool                   `protobuf:"varint,2,opt,name=counts_only,json=countsOnly,proto3" json:"counts_only,omitempty"`
-	Numbers      bool                   `protobuf:"varint,3,opt,name=numbers,proto3" json:"numbers,omitempty"`
-	InnerWindows bool                   `protobuf:"varint,4,opt,name=inner_windows,json=innerWindows,proto3" json:"inner_windows,omitempty"`
-	Gaps         bool                   `protobuf:"varint,5,opt,name=gaps,proto3" json:"gaps,omitempty"`
-	AllTime      *TimeSpan              `protobuf:"bytes,6,opt,name=all_time,json=allTime,proto3" json:"all_time,omitempty"`
-	Suspects     []string               `protobuf:"bytes,7,rep,name=suspects,proto3" json:"suspects,omitempty"`
-	ByMetric     bool                   `protobuf:"varint,8,opt,name=by_metric,json=byMetric,proto3" json:"by_metric,omitempty"`
-	// A member of 0.6.0 ignores this field, and returns all gaps.
-	OmitOutages   bool `protobuf:"varint,9,opt,name=omit_outages,json=omitOutages,proto3" json:"omit_outages,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Windows       []*TimeSpan            `protobuf:"bytes,1,rep,name=windows,proto3" json:"windows,omitempty"`
+	CountsOnly    bool                   `protobuf:"varint,2,opt,name=counts_only,json=countsOnly,proto3" json:"counts_only,omitempty"`
+	Numbers       bool                   `protobuf:"varint,3,opt,name=numbers,proto3" json:"numbers,omitempty"`
+	InnerWindows  bool                   `protobuf:"varint,4,opt,name=inner_windows,json=innerWindows,proto3" json:"inner_windows,omitempty"`
+	Gaps          bool                   `protobuf:"varint,5,opt,name=gaps,proto3" json:"gaps,omitempty"`
+	AllTime       *TimeSpan              `protobuf:"bytes,6,opt,name=all_time,json=allTime,proto3" json:"all_time,omitempty"`
+	Suspects      []string               `protobuf:"bytes,7,rep,name=suspects,proto3" json:"suspects,omitempty"`
+	ByMetric      bool                   `protobuf:"varint,8,opt,name=by_metric,json=byMetric,proto3" json:"by_metric,omitempty"`
+	OmitOutages   bool                   `protobuf:"varint,9,opt,name=omit_outages,json=omitOutages,proto3" json:"omit_outages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1253,7 +1251,7 @@ func (x *ReadResponse) GetEnd() *ReadEnd {
 // ReadHead is federation.Head.
 type ReadHead struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set if the cluster has no such metric. all_quarantined is absent up to 0.5.0.
+	// Set if the cluster has no such metric.
 	Unknown        string           `protobuf:"bytes,1,opt,name=unknown,proto3" json:"unknown,omitempty"`
 	AllQuarantined *bool            `protobuf:"varint,70,opt,name=all_quarantined,json=allQuarantined,proto3,oneof" json:"all_quarantined,omitempty"`
 	AppliedIndex   uint64           `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
@@ -1271,15 +1269,15 @@ type ReadHead struct {
 	Unmatched      *NodeMatches     `protobuf:"bytes,14,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	// On the metric name of query, or on each name of a NAMES filter.
 	Notes map[string]*NameNotes `protobuf:"bytes,15,rep,name=notes,proto3" json:"notes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// As in window.Answer. Absent only in a response of version 0.5.0.
+	// As in window.Answer.
 	ExpiredBefore *int64 `protobuf:"zigzag64,16,opt,name=expired_before,json=expiredBefore,proto3,oneof" json:"expired_before,omitempty"`
-	// The member has applied the calendar fields of the query. Version 0.5.0 ignores most of them.
+	// Set if the query has calendar fields. A gateway of 0.10.2 reads it, and otherwise fails such a query.
 	AppliedCalendar bool `protobuf:"varint,17,opt,name=applied_calendar,json=appliedCalendar,proto3" json:"applied_calendar,omitempty"`
 	// As Calendar.widened.
 	WidenedCalendar bool `protobuf:"varint,18,opt,name=widened_calendar,json=widenedCalendar,proto3" json:"widened_calendar,omitempty"`
 	// The names that the listing omits because of awaited_names, in text, with their units.
 	Omitted []*Row `protobuf:"bytes,19,rep,name=omitted,proto3" json:"omitted,omitempty"`
-	// The warning of a widened window, if any. Versions up to 0.7.0 send none.
+	// The warning of a widened window, if any.
 	Widening      []string `protobuf:"bytes,20,rep,name=widening,proto3" json:"widening,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1702,11 +1700,8 @@ func (x *Row) GetWeekPart() uint32 {
 
 // Arrivals is federation.Arrivals.
 type Arrivals struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Until int64                  `protobuf:"zigzag64,1,opt,name=until,proto3" json:"until,omitempty"`
-	// These are set only without ReadRequest.infers_cycles.
-	Origin        uint32   `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`
-	CyclesS       []uint32 `protobuf:"varint,3,rep,packed,name=cycles_s,json=cyclesS,proto3" json:"cycles_s,omitempty"`
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Until         int64                  `protobuf:"zigzag64,1,opt,name=until,proto3" json:"until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1746,20 +1741,6 @@ func (x *Arrivals) GetUntil() int64 {
 		return x.Until
 	}
 	return 0
-}
-
-func (x *Arrivals) GetOrigin() uint32 {
-	if x != nil {
-		return x.Origin
-	}
-	return 0
-}
-
-func (x *Arrivals) GetCyclesS() []uint32 {
-	if x != nil {
-		return x.CyclesS
-	}
-	return nil
 }
 
 type ReadEnd struct {
@@ -2187,11 +2168,9 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\n" +
 	"lacks_unit\x18\x0f \x01(\bR\tlacksUnit\x12\x18\n" +
 	"\aexpired\x18\x10 \x01(\bR\aexpired\x12\x1b\n" +
-	"\tweek_part\x18\x11 \x01(\rR\bweekPart\"S\n" +
+	"\tweek_part\x18\x11 \x01(\rR\bweekPart\">\n" +
 	"\bArrivals\x12\x14\n" +
-	"\x05until\x18\x01 \x01(\x12R\x05until\x12\x16\n" +
-	"\x06origin\x18\x02 \x01(\rR\x06origin\x12\x19\n" +
-	"\bcycles_s\x18\x03 \x03(\rR\acyclesS\"\x96\x01\n" +
+	"\x05until\x18\x01 \x01(\x12R\x05untilJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04R\x06originR\bcycles_s\"\x96\x01\n" +
 	"\aReadEnd\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12\x1f\n" +
 	"\vrows_merged\x18\x02 \x01(\x04R\n" +

@@ -89,7 +89,7 @@ type IngestRequest struct {
 	// Set only while the client's clock seems wrong. Retries may differ in it.
 	Clock *ClockReport `protobuf:"bytes,2,opt,name=clock,proto3" json:"clock,omitempty"`
 	// Set only after the client has lost values. A member reads the first 2,048, and counts them if the first batch is
-	// newly ingested. Releases up to 0.8.0 ignore them.
+	// newly ingested.
 	Losses        []*LossReport `protobuf:"bytes,3,rep,name=losses,proto3" json:"losses,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1177,7 +1177,7 @@ type SettledResponse struct {
 	ClusterId    string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The log clock, in Unix milliseconds. A producer's record expires a week after its last batch.
 	ClockMs int64 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
-	// Absent if the request has no filter, or if the member is too old or too busy to apply it.
+	// Absent if the request has no filter, or if the member is too busy to apply it.
 	Matches       *ProducerMatches `protobuf:"bytes,5,opt,name=matches,proto3" json:"matches,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2689,7 +2689,7 @@ type ImportLoadResponse struct {
 	AppliedIndex uint64                 `protobuf:"varint,1,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	// The member must first flush its head, or archive past label sets.
 	Busy bool `protobuf:"varint,2,opt,name=busy,proto3" json:"busy,omitempty"`
-	// Imported label sets can leave the member's memory.
+	// Imported label sets can leave the member's memory. A leader of 0.10.2 reads it, and otherwise limits the import.
 	Archives      bool `protobuf:"varint,3,opt,name=archives,proto3" json:"archives,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3224,8 +3224,7 @@ type QueryResponse struct {
 	// The zone of the calendar, or whose days the steps follow. Without calendar, it is absent for UTC,
 	// and for steps shorter than a day.
 	Tz *string `protobuf:"bytes,45,opt,name=tz,proto3,oneof" json:"tz,omitempty"`
-	// Absent unless the query has period, hours, except, or calendar steps. Releases up to
-	// 0.5.0 ignore the first three in binary requests, so a client must check that this is present.
+	// Absent unless the query has period, hours, except, or calendar steps.
 	Calendar *Calendar `protobuf:"bytes,47,opt,name=calendar,proto3" json:"calendar,omitempty"`
 	// Before this time, steps and periods follow UTC days instead, because the remaining buckets are too wide to
 	// split at midnight in the zone. Absent if all steps follow the zone.
@@ -5243,14 +5242,13 @@ type MetricsRequest struct {
 	// As in QueryRequest.
 	Partial *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	// Asks for one entry for each metric name, without labels and counters. It is read from the member's own
-	// state, and excludes a selector. Members before 0.5.0 ignore it.
+	// state, and excludes a selector.
 	NamesOnly *bool `protobuf:"varint,63,opt,name=names_only,json=namesOnly,proto3,oneof" json:"names_only,omitempty"`
-	// A selector. Asks for MetricsResponse.match instead of the list. Gateways, and members up to 0.6.0, ignore it.
+	// A selector. Asks for MetricsResponse.match instead of the list. Gateways ignore it.
 	CountMatchesOf *string `protobuf:"bytes,71,opt,name=count_matches_of,json=countMatchesOf,proto3,oneof" json:"count_matches_of,omitempty"`
-	// With names_only: omits the names with a delete or quarantine in progress, instead of waiting for them. Members
-	// up to 0.6.0 ignore it.
+	// With names_only: omits the names with a delete or quarantine in progress, instead of waiting for them.
 	OmitRemoving *bool `protobuf:"varint,72,opt,name=omit_removing,json=omitRemoving,proto3,oneof" json:"omit_removing,omitempty"`
-	// A metric name. Asks for MetricsResponse.label_names instead of any list. Releases up to 0.7.0 ignore it.
+	// A metric name. Asks for MetricsResponse.label_names instead of any list.
 	LabelNamesOf  *string `protobuf:"bytes,80,opt,name=label_names_of,json=labelNamesOf,proto3,oneof" json:"label_names_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6236,7 +6234,7 @@ func (x *BucketSketch) GetSketch() []byte {
 // nodes and times it deletes the whole metric, which must be confirmed with whole_metric.
 type DeleteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A metric, or from cluster format 7 on, any selector.
+	// A metric, or any selector.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// Node names or globs (see node_syntax). A node is selected if any entry matches. Empty means
 	// every node.
@@ -8707,8 +8705,8 @@ type StatusResponse struct {
 	Gateway *GatewayStatus `protobuf:"bytes,62,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	// The part of data_bytes that is free pages. New values use them before the file grows.
 	ReusableBytes int64 `protobuf:"varint,70,opt,name=reusable_bytes,json=reusableBytes,proto3" json:"reusable_bytes,omitempty"`
-	// Set for writers if the error max_requests of AddValues proves that the request was not ingested. Older
-	// members may return that error after a forwarded attempt whose outcome they do not know.
+	// Set for writers: the error max_requests of AddValues proves that the request was not ingested. Clients of
+	// 0.10.2 read it, and otherwise do not call AddValues.
 	MaxRequestsIsFinal *bool `protobuf:"varint,71,opt,name=max_requests_is_final,json=maxRequestsIsFinal,proto3,oneof" json:"max_requests_is_final,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
@@ -10367,12 +10365,11 @@ type PeerExportRequest struct {
 	Json bool   `protobuf:"varint,2,opt,name=json,proto3" json:"json,omitempty"`
 	// The name of the sender's token, if that token is restricted to some metrics or nodes.
 	Token string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
-	// Set for "remote_write", because older members do not read protocol.
+	// Set for "remote_write". A leader of 0.10.2 reads it before protocol.
 	Prometheus bool `protobuf:"varint,4,opt,name=prometheus,proto3" json:"prometheus,omitempty"`
-	// "otlp" or "remote_write". Older members leave it empty.
+	// "otlp" or "remote_write".
 	Protocol string `protobuf:"bytes,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
-	// The compression of body, as the sender's Content-Encoding named it. Empty means none. It is set
-	// only from cluster format 8 on, because older members do not read it.
+	// The compression of body, as the sender's Content-Encoding named it. Empty means none.
 	Encoding      string `protobuf:"bytes,6,opt,name=encoding,proto3" json:"encoding,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -10455,7 +10452,7 @@ type PeerExportResponse struct {
 	// For OTLP, an ExportMetricsServiceResponse in the encoding of the request. For Prometheus, a
 	// text that describes the rejected samples, empty if all were accepted.
 	Body []byte `protobuf:"bytes,1,opt,name=body,proto3" json:"body,omitempty"`
-	// The rejected points by reason. Older members leave it empty.
+	// The rejected points by reason.
 	Refusals      []*PeerRefusal `protobuf:"bytes,2,rep,name=refusals,proto3" json:"refusals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -13556,7 +13553,7 @@ type HeartbeatResponse struct {
 	Uuid string `protobuf:"bytes,23,opt,name=uuid,proto3" json:"uuid,omitempty"`
 	// Alarms that only the member itself can detect, such as a certificate that expires soon.
 	Alarms []*AlarmDetail `protobuf:"bytes,24,rep,name=alarms,proto3" json:"alarms,omitempty"`
-	// Whether the member has too little disk space even for the log entries of a delete. Absent up to 0.5.0.
+	// Whether the member has too little disk space even for the log entries of a delete.
 	BelowDiskFloor *bool `protobuf:"varint,40,opt,name=below_disk_floor,json=belowDiskFloor,proto3,oneof" json:"below_disk_floor,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -13832,7 +13829,7 @@ type ErrorDetail struct {
 	// The minimum time to wait before a retry; 0 if unspecified.
 	RetryAfterMs int64 `protobuf:"varint,5,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"`
 	// The cause is the message without the field that it begins with, or the "unknown metric" that it ends with.
-	// These count the bytes of the message before and after it. They are absent if it has neither, and up to 0.5.0.
+	// These count the bytes of the message before and after it. They are absent if it has neither.
 	BytesBeforeCause *uint32 `protobuf:"varint,6,opt,name=bytes_before_cause,json=bytesBeforeCause,proto3,oneof" json:"bytes_before_cause,omitempty"`
 	BytesAfterCause  *uint32 `protobuf:"varint,8,opt,name=bytes_after_cause,json=bytesAfterCause,proto3,oneof" json:"bytes_after_cause,omitempty"`
 	// The query to try instead, for the reasons unknown_metric and bad_metric. The message has it as a sentence.
@@ -14778,7 +14775,7 @@ type ChangesResponse struct {
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
 	// The number of names that have no values in the window. Absent if zero.
 	Idle *uint32 `protobuf:"varint,9,opt,name=idle,proto3,oneof" json:"idle,omitempty"`
-	// The labels that divided the names. Members of 0.5.0 omit it, and ignore group_by and exclude.
+	// The labels that divided the names.
 	GroupBy *structpb.ListValue `protobuf:"bytes,10,opt,name=group_by,json=groupBy,proto3" json:"group_by,omitempty"`
 	// The number of groups of examined names that had values in too few steps, or were skipped for lack of time. Absent if zero.
 	UnjudgedGroups *uint32 `protobuf:"varint,11,opt,name=unjudged_groups,json=unjudgedGroups,proto3,oneof" json:"unjudged_groups,omitempty"`
@@ -14786,7 +14783,7 @@ type ChangesResponse struct {
 	Disruptions []*Disruption `protobuf:"bytes,20,rep,name=disruptions,proto3" json:"disruptions,omitempty"`
 	// The number of disruptions beyond top. Absent if zero.
 	OmittedDisruptions *uint32 `protobuf:"varint,21,opt,name=omitted_disruptions,json=omittedDisruptions,proto3,oneof" json:"omitted_disruptions,omitempty"`
-	// The conditions that selected the failed requests. Members of 0.6.0 omit it, ignore failed, and list no disruptions.
+	// The conditions that selected the failed requests.
 	Failed        *structpb.ListValue `protobuf:"bytes,22,opt,name=failed,proto3" json:"failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -178,8 +178,7 @@ type TrackerClient interface {
 	// Quarantine excludes the past and future values of some nodes of a metric in a span from
 	// queries, or releases them.
 	Quarantine(context.Context, *v1.QuarantineRequest) (*v1.QuarantineResponse, error)
-	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
-	// is not an option of those calls, because an older member would ignore the option.
+	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing.
 	MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error)
 	// PlanRemoval changes nothing. It returns the span that a Delete or Quarantine would affect now, or the
 	// error of that call.
@@ -976,8 +975,7 @@ type TrackerHandler interface {
 	// Quarantine excludes the past and future values of some nodes of a metric in a span from
 	// queries, or releases them.
 	Quarantine(context.Context, *v1.QuarantineRequest) (*v1.QuarantineResponse, error)
-	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing. It
-	// is not an option of those calls, because an older member would ignore the option.
+	// MatchNodes returns the nodes that a Delete or Quarantine would select, and changes nothing.
 	MatchNodes(context.Context, *v1.MatchNodesRequest) (*v1.MatchNodesResponse, error)
 	// PlanRemoval changes nothing. It returns the span that a Delete or Quarantine would affect now, or the
 	// error of that call.
