@@ -12,7 +12,7 @@ import (
 
 // NeededReports removes the redundant liveness reports from list, in place, and returns the rest. A
 // report is redundant if the applied state already implies it. A series without values needs a
-// report about every 40 s. Below ClusterFormat2 the result is empty.
+// report about every 40 s.
 func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -22,8 +22,7 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 // ConfirmGaps decides which deltas follow a gap, before the leader proposes them. Each write holds
 // one stream's deltas and ascending reports, with GapSeconds reaching back to the stream's
 // previous checkpoint. ConfirmGaps shortens GapSeconds in place to the time for which the series
-// was silent. It sets 0 if that silence was short or is usual for the series, and below
-// ClusterFormat7.
+// was silent. It sets 0 if that silence was short or is usual for the series.
 func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
 	return db.ConfirmStreamGaps(ctx, list, make([]metricstream.Pace, len(list)))
 }

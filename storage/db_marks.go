@@ -130,13 +130,10 @@ func (db *DB) MarksKnownFrom() int64 {
 }
 
 // LiveStreams returns how many streams cannot be evicted, because they have not ended and had a
-// point within StreamSilence. Before ClusterFormat2 it counts all streams.
+// point within StreamSilence.
 func (db *DB) LiveStreams() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	if db.cluster.Format < ClusterFormat2 {
-		return db.marks.StreamCount()
-	}
 	return db.marks.LiveStreams(db.appliedState.clockMs)
 }
 
@@ -157,7 +154,7 @@ func toIdleStream(s marks.IdleStream) IdleStream { return IdleStream(s) }
 func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	db.mu.RLock()
 	table, atMs := db.marks, min(atMs, db.appliedState.clockMs)
-	none := db.cluster.Format < ClusterFormat2 || table.LiveStreams(atMs) == table.StreamCount()
+	none := table.LiveStreams(atMs) == table.StreamCount()
 	db.mu.RUnlock()
 	if none { // Skip the scan of all streams. A cluster at its stream limit would run it for every request.
 		return nil
@@ -169,10 +166,7 @@ func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 // first.
 func (db *DB) ExpiredStreams(limit int) []IdleStream {
 	db.mu.RLock()
-	table, format, expiryMs := db.marks, db.cluster.Format, db.appliedState.expiryClockMs
+	table, expiryMs := db.marks, db.appliedState.expiryClockMs
 	db.mu.RUnlock()
-	if format < ClusterFormat2 {
-		return nil
-	}
 	return lists.Map(table.ExpiredStreams(db.mu.RLocker(), expiryMs, limit), toIdleStream)
 }

@@ -15,17 +15,14 @@ import (
 
 // dropRedundantReports implements DB.NeededReports.
 func (sm *stateMachine) dropRedundantReports(list []SeriesReport) []SeriesReport {
-	if sm.cluster.Format < ClusterFormat2 {
-		return list[:0]
-	}
 	base := sm.cluster.Tiers.Base()
 	return slices.DeleteFunc(list, func(r SeriesReport) bool {
 		m := sm.catalogue.metricsByName[r.Metric]
 		node, ok := sm.catalogue.nodeNumber(r.Node)
 		if m == nil || !ok {
-			// Keep a report that an unknown series has ended. The same request may contain the
-			// series' first values.
-			return !r.Ended && sm.cluster.Format < ClusterFormat6
+			// A live report adds the series. Keep a report that it has ended too, because the same
+			// request may contain its first values.
+			return false
 		}
 		s := m.recentSeries.find(node)
 		switch {
@@ -75,7 +72,7 @@ func (sm *stateMachine) findSilentSeries(list []Marked) map[int]Series {
 	for i := range list {
 		for k := range list[i].Deltas {
 			d := &list[i].Deltas[k]
-			if sm.cluster.Format < ClusterFormat7 || int64(d.GapSeconds) <= maxLiveGapSeconds+int64(sm.cluster.Tiers.Base()) {
+			if int64(d.GapSeconds) <= maxLiveGapSeconds+int64(sm.cluster.Tiers.Base()) {
 				d.GapSeconds = 0
 				continue
 			}

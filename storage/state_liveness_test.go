@@ -200,7 +200,7 @@ func TestLiveness_StateIsPinned(t *testing.T) {
 }
 
 func TestNeededReports(t *testing.T) {
-	db := newLiveDB(t, ClusterFormat2, window.ForeverTiers())
+	db := newLiveDB(t, latestClusterFormat, window.ForeverTiers())
 	for _, node := range []string{"values", "idle", "ended"} {
 		db.values("m", node, 100, 200)
 	}
@@ -225,11 +225,9 @@ func TestNeededReports(t *testing.T) {
 		f("idle", true, []int64{220}, 220)
 		f("ended", false, []int64{220}, 210, 220)
 		f("ended", true, nil, 210)
-		f("unknown", false, nil, 100)
+		f("unknown", false, []int64{100}, 100)
 		f("unknown", true, []int64{150}, 150)
 	})
-	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat6})
-	f("unknown", false, []int64{100}, 100)
 	db.report("m", "unknown", false, 100)
 	f("unknown", false, []int64{140}, 100, 130, 140)
 }

@@ -182,15 +182,12 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"unknown series", "", 105, 3700, 105},
 		{"unknown series, after three minutes", "", 115, 290, 115},
 	} {
-		for _, where := range []string{"request", "head", "file", "format 6"} {
-			format, want := ClusterFormat7, c.at+10-c.want
-			if where == "format 6" {
-				format = ClusterFormat6
-			}
-			if c.want == 0 || format == ClusterFormat6 {
+		for _, where := range []string{"request", "head", "file"} {
+			want := c.at+10-c.want
+			if c.want == 0 {
 				want = 0
 			}
-			db := newLiveDB(t, format, window.ForeverTiers())
+			db := newLiveDB(t, latestClusterFormat, window.ForeverTiers())
 			var m Marked
 			var pace metricstream.Pace
 			for event := range strings.FieldsSeq(c.history) {
