@@ -47,10 +47,6 @@ const (
 	ReasonMemberTooOld        = "member_too_old" // a member does not support the log entry
 	ReasonHoldsData           = "holds_data"     // a server cannot join the cluster because it already holds data
 
-	// ReasonMemberUnknown means that a member has not yet reported which cluster formats it
-	// supports. The condition is temporary, so it is sent with the status code "unavailable".
-	ReasonMemberUnknown = "member_unknown"
-
 	ReasonClock = "clock" // the log clock cannot be set to the requested time
 
 	ReasonUnknownMetric = "unknown_metric" // the metric does not exist (status not_found)

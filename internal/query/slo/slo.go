@@ -13,10 +13,8 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -37,12 +35,8 @@ type withoutClusters struct {
 }
 
 func (c withoutClusters) Query(ctx context.Context, q window.Query, o clienthook.QueryOptions) (window.Answer, error) {
-	// The gateway would wait for a silent cluster in every query. Version 0.6.0 ignores the list, but honours a
-	// condition, which only an open selector can take.
+	// The gateway would wait for a silent cluster in every query.
 	o.MissingClusters = c.missing
-	for _, name := range c.missing {
-		q.Metric, _ = narrow(q.Metric, translate.Condition{Label: api.ClusterLabel, Op: "!=", Value: name}.String())
-	}
 
 	answer, err := c.gateway.Query(ctx, q, o)
 	for _, name := range answer.MissingClusters {

@@ -165,12 +165,23 @@ func TestFindCoverage_ReadsLittle(t *testing.T) {
 	}
 }
 
-func TestWithout_DoesNotWaitForMissingClusters(t *testing.T) {
-	for selector, want := range map[window.Metric]window.Metric{"m{*}": `m{dmt_cluster!="us"}`, "m": "m"} {
-		gateway := clusterFunc(func(q window.Query) (window.Answer, error) { return window.Answer{Metric: q.Metric}, nil })
-		if a, err := Without(gateway, []string{"us"}).Query(t.Context(), window.Query{Metric: selector}, clienthook.QueryOptions{}); err != nil || a.Metric != want {
-			t.Errorf("%s is read as %s with the error %v, want %s", selector, a.Metric, err, want)
-		}
+// partialGateway lacks the cluster us, and the clusters that a query lists.
+type partialGateway struct{}
+
+func (partialGateway) Query(_ context.Context, _ window.Query, o clienthook.QueryOptions) (window.Answer, error) {
+	return window.Answer{MissingClusters: append([]string{"us"}, o.MissingClusters...)}, nil
+}
+
+func TestWithout_SkipsTheMissingClustersAndNoOther(t *testing.T) {
+	q := window.Query{Metric: "m{*}"}
+	a, err := Without(partialGateway{}, []string{"asia", "us"}).Query(t.Context(), q, clienthook.QueryOptions{})
+	if err != nil || !slices.Contains(a.MissingClusters, "asia") {
+		t.Errorf("Query skipped %v with the error %v, want it to skip asia", a.MissingClusters, err)
+	}
+
+	_, err = Without(partialGateway{}, []string{"asia"}).Query(t.Context(), q, clienthook.QueryOptions{})
+	if !errors.Is(err, client.ErrUnavailable) {
+		t.Errorf("Query that misses another cluster = %v, want %v", err, client.ErrUnavailable)
 	}
 }
 
