@@ -218,7 +218,7 @@ func BenchmarkVerifyFile(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	n, err := db.Stream(ctx, out)
+	n, err := writeSnapshot(db, out)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -131,17 +131,6 @@ func (db *DB) Check(ctx context.Context, progress func(records uint64)) (Report,
 	return db.verify(&verifier{ctx: ctx, stopSignal: &db.stopSignal, onProgress: progress}, (*verifier).check)
 }
 
-// Stream writes the state file to w from one read transaction, without making a copy on disk. The
-// head is not included.
-func (db *DB) Stream(ctx context.Context, w io.Writer) (n int64, err error) {
-	r, _, _, err := db.OpenStream(ctx)
-	if err != nil {
-		return 0, err
-	}
-	n, err = io.CopyBuffer(w, r, make([]byte, snapshotBufferBytes))
-	return n, errors.Join(err, r.Close())
-}
-
 // OpenStream returns a reader for a snapshot of the state file, with its FlushedState and its size
 // in bytes. The caller must close the reader. Read returns ErrClosed after the DB is closed, ctx's
 // error after ctx is done, and ErrSlow after 30 s without a Read or when BoundStreams aborts it.

@@ -254,3 +254,18 @@ func hashOf(t testing.TB, db *DB) [32]byte {
 	}
 	return h
 }
+
+// writeSnapshot copies the state file to w.
+func writeSnapshot(db *DB, w io.Writer) (int64, error) {
+	r, _, _, err := db.OpenStream(ctx)
+	if err != nil {
+		return 0, err
+	}
+	n, err := io.CopyBuffer(w, r, make([]byte, 1<<20))
+	return n, errors.Join(err, r.Close())
+}
+
+// visibleMetrics is like VisibleNames, but decides for each label set.
+func visibleMetrics(ctx context.Context, match func(window.Metric) bool) context.Context {
+	return context.WithValue(ctx, metricVisibilityContextKey{}, metricVisibility{isVisible: match})
+}

@@ -216,7 +216,7 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 }
 
 // Usage returns the cost of the metric names that isSelected accepts, at most limit of them. It ignores
-// Visible and VisibleNames. It reads a bounded sample of the file, writes nothing, and waits for no flush
+// VisibleNames. It reads a bounded sample of the file, writes nothing, and waits for no flush
 // or delete. Unflushed values have no bytes yet.
 func (db *DB) Usage(ctx context.Context, isSelected func(name string) bool, limit int) (usage.Report, error) {
 	return db.sampleUsage(ctx, isSelected, limit, defaultUsageBudget)

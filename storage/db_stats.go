@@ -5,7 +5,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Stats returns the current metrics. It does not wait for a flush.
@@ -48,32 +47,6 @@ func (db *DB) CensusAt(t int64) Census {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.censusAt(t)
-}
-
-// Labelled returns the number of live label sets of a metric name, as counted by Census.
-func (db *DB) Labelled(name string) int {
-	db.mu.RLock()
-	t := db.censusReferenceTime()
-	db.mu.RUnlock()
-	return db.LabelledAt(name, t)
-}
-
-// LabelledAt returns the number of label sets of a metric name that were live at time t, as counted
-// by CensusAt.
-func (db *DB) LabelledAt(name string, t int64) int {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if counts := db.catalogue.recentSeries.lastActiveTimesByName[name]; counts != nil {
-		return counts.CountSince(db.oldestTimeCountedAsLive(t))
-	}
-	return 0
-}
-
-// MostLabelled returns the name with the most metrics among those that Census counts.
-func (db *DB) MostLabelled() (name string, metrics int) {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.findMostLabelled()
 }
 
 // Knows reports whether the metric has values, whether the node has ever had values, and whether
@@ -120,17 +93,6 @@ func (db *DB) Tracked() Tracked {
 	defer db.mu.RUnlock()
 	t := &db.catalogue.recentSeries.openSeriesCounts
 	return Tracked{Metrics: t.metricCount, Nodes: t.nodeCount, Series: t.seriesCount}
-}
-
-// TrackedLabelled returns the number of active label sets of the metric's name. A label set is
-// active if one of its series was written recently and has not ended; see Tracked.
-func (db *DB) TrackedLabelled(metric window.Metric) int {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	if f := db.catalogue.family(metric.Name()); f != nil {
-		return f.activeMetricCount
-	}
-	return 0
 }
 
 // Tracks reports whether the metric, the node and their series are already included in the counts

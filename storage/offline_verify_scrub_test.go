@@ -35,7 +35,7 @@ func scrubFile(path string) (lacksDigest bool, err error) {
 func imageOf(t *testing.T, db *DB) []byte {
 	t.Helper()
 	var image bytes.Buffer
-	if _, err := db.Stream(ctx, &image); err != nil {
+	if _, err := writeSnapshot(db, &image); err != nil {
 		t.Fatal(err)
 	}
 	return image.Bytes()

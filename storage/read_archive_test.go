@@ -126,7 +126,7 @@ func TestUnmatchedNodes_SearchesOnceForAllNames(t *testing.T) {
 
 	for _, state := range []string{"resident", "archived"} {
 		visits := 0
-		counting := Visible(ctx, func(window.Metric) bool {
+		counting := visibleMetrics(ctx, func(window.Metric) bool {
 			visits++
 			return true
 		})

@@ -17,14 +17,8 @@ type metricVisibility struct {
 
 type metricVisibilityContextKey struct{}
 
-// Visible returns a context that hides the metrics for which match returns false. Queries, listings
+// VisibleNames returns a context that hides the metrics whose name match rejects. Queries, listings
 // and errors behave as if those metrics did not exist.
-func Visible(ctx context.Context, match func(window.Metric) bool) context.Context {
-	return context.WithValue(ctx, metricVisibilityContextKey{}, metricVisibility{isVisible: match})
-}
-
-// VisibleNames returns a context that hides the metrics whose name match rejects. Queries are
-// faster than with Visible, because they need not look at each label set.
 func VisibleNames(ctx context.Context, match func(name string) bool) context.Context {
 	return context.WithValue(ctx, metricVisibilityContextKey{}, metricVisibility{isVisible: func(m window.Metric) bool { return match(m.Name()) }, dependsOnlyOnMetricName: true})
 }

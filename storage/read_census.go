@@ -45,17 +45,6 @@ func (sm *stateMachine) oldestTimeCountedAsLive(t int64) int64 {
 	return max(AliveFrom(min(t, sm.appliedState.clockMs/1000)), sm.appliedState.oldestRetainedTime(nodeRows))
 }
 
-// findMostLabelled implements DB.MostLabelled.
-func (sm *stateMachine) findMostLabelled() (name string, metrics int) {
-	from := sm.oldestTimeCountedAsLive(sm.censusReferenceTime())
-	for n, counts := range sm.catalogue.recentSeries.lastActiveTimesByName {
-		if count := counts.CountSince(from); count > metrics || count == metrics && n < name {
-			name, metrics = n, count
-		}
-	}
-	return name, metrics
-}
-
 // knownSeries says whether a metric, a node and their series have had values.
 type knownSeries struct{ metric, node, series bool }
 

@@ -42,7 +42,7 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 			continue
 		}
 		// exclude other resource labels
-		nodes, _, err := db.Nodes(Visible(ctx, func(other window.Metric) bool { return other == m }), m)
+		nodes, _, err := db.Nodes(visibleMetrics(ctx, func(other window.Metric) bool { return other == m }), m)
 		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 			return want, err
 		}
@@ -93,7 +93,7 @@ func randomFilter(random *rand.Rand, selectors []string, times []int64) (context
 	case 0:
 		ctx = VisibleNames(ctx, func(name string) bool { return name == "m" })
 	case 1:
-		ctx = Visible(ctx, func(m window.Metric) bool { return len(m)%2 == 0 })
+		ctx = visibleMetrics(ctx, func(m window.Metric) bool { return len(m)%2 == 0 })
 	}
 	sel := parseSelector(window.Metric(selectors[random.IntN(len(selectors))]))
 	f := Filter{Names: [][]string{nil, nil, {"m"}, {"n", "m", "o", "n"}, {}}[random.IntN(5)]}

@@ -97,7 +97,7 @@ func TestExpiry_ExaminesFewLabelSets(t *testing.T) {
 
 		// The check of visibility sees every label set that a search passes over.
 		examined := 0
-		counting := Visible(ctx, func(window.Metric) bool {
+		counting := visibleMetrics(ctx, func(window.Metric) bool {
 			examined++
 			return true
 		})

@@ -279,7 +279,7 @@ func TestFinishedDays_LabelSetsAndTotals(t *testing.T) {
 	build()
 	f.wantHits("with a rebuilt total", 1)
 
-	restricted := Visible(ctx, func(m window.Metric) bool { return m != "m" })
+	restricted := visibleMetrics(ctx, func(m window.Metric) bool { return m != "m" })
 	sameWithCache(restricted, t, f.DB, f.allTime)
 	if hits := sameWithCache(restricted, t, f.DB, f.allTime); hits != 9 {
 		t.Errorf("a caller who sees 9 label sets finds %d merges, want 9", hits)

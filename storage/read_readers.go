@@ -93,8 +93,6 @@ const (
 	// snapshotStallTimeout is how long a snapshot reader may make no progress before it is aborted.
 	// An open reader prevents the reuse of freed pages.
 	snapshotStallTimeout = 30 * time.Second
-
-	snapshotBufferBytes = 1 << 20
 )
 
 // snapshotReader reads the pages of one transaction. It holds no lock between reads, so it can be

@@ -30,8 +30,8 @@ func streamTo(t failer, db *DB) string {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if _, err := db.Stream(ctx, f); err != nil {
-		t.Fatal(fmt.Errorf("Stream: %w", err))
+	if _, err := writeSnapshot(db, f); err != nil {
+		t.Fatal(fmt.Errorf("write a snapshot: %w", err))
 	}
 	return path
 }

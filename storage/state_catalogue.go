@@ -130,10 +130,7 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{
-		residents: newResidents(), escapedNames: make(map[string][]string),
-		recentSeries: recentSeriesIndex{lastActiveTimesByName: make(map[string]*index.TimeMultiset)},
-	}
+	return &catalogue{residents: newResidents(), escapedNames: make(map[string][]string)}
 }
 
 func newMetric(name string, number uint32) *metric {
@@ -283,9 +280,6 @@ func (m *metric) dropSeries() {
 type metricFamily struct {
 	name string
 	list *metricList // that of the current residents
-
-	// number of metrics with an open series: one that was written recently and has not ended
-	activeMetricCount int
 
 	totalSets       []*totalSet // this name's sets of totals, including the sets no longer in use
 	needsTotalsPlan bool        // the family is listed in catalogue.familiesAwaitingTotalsPlan

@@ -58,8 +58,6 @@ func (o writeOrigin) addsSeries(at, clockMs int64) bool {
 type recentSeriesIndex struct {
 	baseWidth                                                         window.Width
 	seriesLastActiveTimes, metricLastActiveTimes, nodeLastActiveTimes index.TimeMultiset
-	// for each metric name, the times at which its live metrics last had a value or liveness report
-	lastActiveTimesByName map[string]*index.TimeMultiset
 	// indexed by node number / 64; nil for a group with no series in the census
 	censusByNodeGroup  []*nodeGroupCensus
 	lastEvictionMinute int64 // log clock of the last eviction pass, in minutes
@@ -107,10 +105,7 @@ type metricRecentSeries struct {
 	liveSeriesSummary
 	openSeriesCount int // number of recently written series that have not ended
 
-	// lastActiveTimesOfSameName points to the entry for this metric's name in
-	// recentSeriesIndex.lastActiveTimesByName. It is nil while the metric has no live series.
-	lastActiveTimesOfSameName *index.TimeMultiset
-	seriesByNodeGroup         []nodeGroupRecentSeries // sorted by number; empty groups are removed
+	seriesByNodeGroup []nodeGroupRecentSeries // sorted by number; empty groups are removed
 }
 
 // nodeGroupRecentSeries holds a metric's recently written series for one group of 64 consecutive
@@ -254,12 +249,7 @@ func (x *recentSeriesIndex) addToCensus(m *metric, node uint32, last int64) {
 		x.censusByNodeGroup[group].owners[node%rows.GroupSize] = x.shares.Add(share.LiveNodes, m.family.name)
 	}
 	if a := &m.recentSeries; a.seriesCount == 0 {
-		if a.lastActiveTimesOfSameName = x.lastActiveTimesByName[m.family.name]; a.lastActiveTimesOfSameName == nil {
-			a.lastActiveTimesOfSameName = new(index.TimeMultiset)
-			x.lastActiveTimesByName[m.family.name] = a.lastActiveTimesOfSameName
-		}
 		a.lastValueOrReportAt = last
-		a.lastActiveTimesOfSameName.Add(last, 1)
 		x.metricLastActiveTimes.Add(last, 1)
 		x.shares.Add(share.LiveMetrics, m.family.name)
 	}
@@ -283,7 +273,6 @@ func (x *recentSeriesIndex) advanceLastActiveTime(m *metric, node uint32, last i
 	}
 	if a := &m.recentSeries; last > a.lastValueOrReportAt {
 		x.metricLastActiveTimes.Replace(a.lastValueOrReportAt, last)
-		a.lastActiveTimesOfSameName.Replace(a.lastValueOrReportAt, last)
 		a.lastValueOrReportAt = last
 	}
 }
@@ -307,11 +296,6 @@ func (x *recentSeriesIndex) removeFromCensus(m *metric, node uint32, last int64)
 	}
 	x.shares.Remove(share.LiveMetrics, name)
 	x.metricLastActiveTimes.Add(a.lastValueOrReportAt, -1)
-	a.lastActiveTimesOfSameName.Add(a.lastValueOrReportAt, -1)
-	if a.lastActiveTimesOfSameName.Empty() {
-		delete(x.lastActiveTimesByName, m.family.name)
-	}
-	a.lastActiveTimesOfSameName = nil
 }
 
 // removeSeries removes a metric's series for the nodes in mask, within one group of 64 nodes.
@@ -413,7 +397,6 @@ func (t *openSeriesCounts) add(shares *share.Tree, m *metric, node uint32) {
 
 	if m.recentSeries.openSeriesCount++; m.recentSeries.openSeriesCount == 1 {
 		t.metricCount++
-		m.family.activeMetricCount++
 		shares.Add(share.OpenMetrics, m.family.name)
 	}
 }
@@ -436,7 +419,6 @@ func (t *openSeriesCounts) remove(shares *share.Tree, m *metric, node uint32) {
 
 	if m.recentSeries.openSeriesCount--; m.recentSeries.openSeriesCount == 0 {
 		t.metricCount--
-		m.family.activeMetricCount--
 		shares.Remove(share.OpenMetrics, name)
 	}
 }

@@ -14,8 +14,8 @@ func (db *liveDB) wantCensus(at int64, metrics, nodes, series int) {
 	db.checkAcrossRestart(func() {
 		db.t.Helper()
 		want := Census{Metrics: metrics, Nodes: nodes, Series: series}
-		if got, labelled := db.CensusAt(at), db.LabelledAt("m", at); got != want || labelled != metrics {
-			db.t.Errorf("CensusAt(%d) at %d = %+v with %d of name m, want %+v", at, db.now, got, labelled, want)
+		if got := db.CensusAt(at); got != want {
+			db.t.Errorf("CensusAt(%d) at %d = %+v, want %+v", at, db.now, got, want)
 		}
 	})
 }
@@ -96,8 +96,8 @@ func TestCensus_MatchesARecount(t *testing.T) {
 				}
 			}
 		}
-		if got, want := db.Tracked(), (Tracked{len(trackedMetrics), len(trackedNodes), tracked}); got != want || db.TrackedLabelled("m") != want.Metrics {
-			t.Fatalf("Tracked = %+v with %d of name m, want %+v", got, db.TrackedLabelled("m"), want)
+		if got, want := db.Tracked(), (Tracked{len(trackedMetrics), len(trackedNodes), tracked}); got != want {
+			t.Fatalf("Tracked = %+v, want %+v", got, want)
 		}
 		got, all := db.CensusAt(at), db.CensusAt(window.MinTime)
 		for kind, want := range map[share.Kind]int{
@@ -108,7 +108,7 @@ func TestCensus_MatchesARecount(t *testing.T) {
 				t.Fatalf("Sizes(%d, m) = %d, want %d", kind, size, want)
 			}
 		}
-		if got.Series != series || all.Metrics != len(metrics) || all.Nodes != len(nodes) || db.LabelledAt("m", at) != got.Metrics {
+		if got.Series != series || all.Metrics != len(metrics) || all.Nodes != len(nodes) {
 			t.Fatalf("CensusAt(%d) = %+v, and %+v in all, want %d series, and %d metrics and %d nodes in all", at, got, all, series, len(metrics), len(nodes))
 		}
 	}

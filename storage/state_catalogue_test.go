@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -78,14 +79,15 @@ func TestCensus_DropsDeletedMetrics(t *testing.T) {
 	db := newDB(t)
 	f := func(when string, want Census, paths int) {
 		t.Helper()
-		if got := db.Census(); got != want || db.Labelled("p") != paths {
-			t.Errorf("%s: Census = %+v and %d paths, want %+v and %d", when, got, db.Labelled("p"), want, paths)
+		gotPaths := db.Shares().Sizes(share.LiveMetrics, "p", share.Source{}).Name
+		if got := db.Census(); got != want || gotPaths != paths {
+			t.Errorf("%s: Census = %+v and %d paths, want %+v and %d", when, got, gotPaths, want, paths)
 		}
 	}
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta(`p{a="1"}`, "x", 0, 1), newDelta(`p{a="1"}`, "y", 0, 1), newDelta(`p{a="2"}`, "x", 0, 1), newDelta("q", "x", 0, 1))))
 	f("counted", Census{Producers: 1, Metrics: 3, Nodes: 2, Series: 4}, 2)
-	if name, n := db.MostLabelled(); name != "p" || n != 2 {
-		t.Errorf("MostLabelled = %s, %d, want p, 2", name, n)
+	if got := db.Shares().Largest(share.LiveMetrics); got.Name != "p" || got.NameSize != 2 {
+		t.Errorf("Largest = %+v, want 2 metrics of p", got)
 	}
 	mustApply(t, db, deletion(3, 0, `p{a="1"}`, allTime))
 	f("deleted", Census{Producers: 1, Metrics: 2, Nodes: 1, Series: 2}, 1)

@@ -66,7 +66,7 @@ func TestFlush_TokensAndFormatsDoNotWait(t *testing.T) {
 func TestVisible_HidesMetrics(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta(`lat{a="1"}`, "n1", 10, 1), newDelta(`lat{a="2"}`, "n1", 10, 2), newDelta("salary", "n1", 10, 3))))
-	ctx := Visible(ctx, func(m window.Metric) bool { return m == `lat{a="1"}` })
+	ctx := visibleMetrics(ctx, func(m window.Metric) bool { return m == `lat{a="1"}` })
 	list, _, err := db.Metrics(ctx)
 	if err != nil || len(list) != 1 || list[0].Metric != `lat{a="1"}` {
 		t.Errorf("metrics: %v, %v", list, err)

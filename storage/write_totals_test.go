@@ -54,7 +54,7 @@ func mustBuild(t testing.TB, db *DB) {
 }
 
 // withoutTotals is a context whose queries read every metric.
-var withoutTotals = Visible(ctx, func(window.Metric) bool { return true })
+var withoutTotals = visibleMetrics(ctx, func(window.Metric) bool { return true })
 
 // rowsRead returns how many rows a query merges. It first checks that the result is the same
 // without totals.
@@ -106,7 +106,7 @@ func TestTotals_CoverTheUsualPanels(t *testing.T) {
 	if _, err := db.Query(hidden, checkedQuery(t, window.Query{Metric: "lat{*}"})); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("Query of a hidden name: %v, want an unknown metric", err)
 	}
-	part := Visible(ctx, func(m window.Metric) bool { return strings.Contains(string(m), `status="0"`) })
+	part := visibleMetrics(ctx, func(m window.Metric) bool { return strings.Contains(string(m), `status="0"`) })
 	if a, err := db.Query(part, checkedQuery(t, window.Query{Metric: "lat{*}"})); err != nil || a.Count() != fleetSets {
 		t.Errorf("Query of a quarter of the label sets counts %d values, %v, want %d", a.Count(), err, fleetSets)
 	}

@@ -57,9 +57,6 @@ func (c *TimeMultiset) Replace(from, to int64) {
 	c.Add(from, -1)
 }
 
-// Empty reports whether the multiset has no times.
-func (c *TimeMultiset) Empty() bool { return len(c.pages) == 0 }
-
 // CountSince returns how many times are at or after t.
 func (c *TimeMultiset) CountSince(t int64) (n int) {
 	for _, p := range slices.Backward(c.pages) {

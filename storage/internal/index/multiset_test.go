@@ -26,8 +26,8 @@ func TestTimeMultiset_AgreesWithList(t *testing.T) {
 		}
 		since := draw()
 		want := len(slices.DeleteFunc(slices.Clone(list), func(at int64) bool { return at < since }))
-		if got := set.CountSince(since); got != want || set.Empty() != (len(list) == 0) {
-			t.Fatalf("step %d: CountSince(%d) = %d and Empty = %v, want %d of %d", step, since, got, set.Empty(), want, len(list))
+		if got := set.CountSince(since); got != want || (len(set.pages) == 0) != (len(list) == 0) {
+			t.Fatalf("step %d: CountSince(%d) = %d with %d pages, want %d of %d", step, since, got, len(set.pages), want, len(list))
 		}
 	}
 }
