@@ -183,7 +183,7 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 		{"unknown series, after three minutes", "", 115, 290, 115},
 	} {
 		for _, where := range []string{"request", "head", "file"} {
-			want := c.at+10-c.want
+			want := c.at + 10 - c.want
 			if c.want == 0 {
 				want = 0
 			}
