@@ -139,11 +139,11 @@ func (w *replacingWriter) replace(start []byte, encode func(io.Writer) error) er
 	if !w.hasPrefixes() {
 		w.skippedBytes = math.MaxInt
 		w.Header().Del("Content-Length")
-		to, end := route.Compress(w.ResponseWriter, w.request)
-		defer end()
-		if encode(to) != nil { // nearly always, the client has disconnected
-			panic(http.ErrAbortHandler) // the parts so far would pass for a whole message
-		}
+		route.Compress(http.HandlerFunc(func(to http.ResponseWriter, _ *http.Request) {
+			if encode(to) != nil { // nearly always, the client has disconnected
+				panic(http.ErrAbortHandler) // the parts so far would pass for a whole message
+			}
+		}))(w.ResponseWriter, w.request)
 		return nil
 	}
 

@@ -2,12 +2,10 @@ package route
 
 import (
 	"fmt"
-	"io"
 	"net/http"
-	"strings"
-	"sync"
 
 	"connectrpc.com/connect"
+	"github.com/klauspost/compress/gzhttp"
 	"github.com/klauspost/compress/gzip"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -56,25 +54,5 @@ func WriteErrorHeader(w http.ResponseWriter, err *connect.Error) {
 	w.WriteHeader(status)
 }
 
-// gzipWriterPool reuses gzip writers, because creating a writer allocates a megabyte and takes more
-// CPU time than compressing most responses.
-var gzipWriterPool = sync.Pool{New: func() any {
-	z, _ := gzip.NewWriterLevel(nil, gzip.BestSpeed) // fails only for an invalid level
-	return z
-}}
-
-// Compress returns a writer for the response body that uses gzip if the client
-// accepts it. Call it before WriteHeader, and call end once, after the last write.
-func Compress(w http.ResponseWriter, r *http.Request) (to io.Writer, end func()) {
-	if !strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {
-		return w, func() {}
-	}
-	w.Header().Set("Content-Encoding", "gzip")
-	z := gzipWriterPool.Get().(*gzip.Writer)
-	z.Reset(w)
-	return z, func() {
-		_ = z.Close() // fails only if the client has disconnected
-		z.Reset(nil)
-		gzipWriterPool.Put(z)
-	}
-}
+// Compress is the middleware that compresses a response with gzip, if the client accepts that.
+var Compress, _ = gzhttp.NewWrapper(gzhttp.CompressionLevel(gzip.BestSpeed), gzhttp.EnableZstd(false)) // the options are valid

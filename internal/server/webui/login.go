@@ -31,13 +31,13 @@ type loginView struct {
 // serveLogin shows the login form, or checks a posted token and stores it in a cookie.
 func (ui *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodPost {
-		ui.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").write(w, r)
+		ui.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").ServeHTTP(w, r)
 		return
 	}
 	r.Body = http.MaxBytesReader(w, r.Body, maxLoginFormBytes)
 	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
 	if err := ui.Auth.CheckLogin(r, secret); err != nil {
-		ui.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).write(w, r)
+		ui.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).ServeHTTP(w, r)
 		return
 	}
 	setTokenCookie(w, r, secret, 0)

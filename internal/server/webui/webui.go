@@ -132,7 +132,7 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 			p = ui.errorPage(err)
 		}
 		querymem.From(ctx).Shrink(int64(cap(p.body)))
-		p.write(w, r)
+		route.Compress(p)(w, r)
 	}
 }
 
@@ -166,15 +166,14 @@ type renderedPage struct {
 	body        []byte
 }
 
-func (p *renderedPage) write(w http.ResponseWriter, r *http.Request) {
+// ServeHTTP implements http.Handler.
+func (p *renderedPage) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	for name, value := range pageHeaders {
 		w.Header().Set(name, value)
 	}
 	w.Header().Set("Content-Type", p.contentType)
-	to, end := route.Compress(w, r)
-	defer end()
 	w.WriteHeader(p.status)
-	_, _ = to.Write(p.body) // fails only if the client has disconnected
+	_, _ = w.Write(p.body) // fails only if the client has disconnected
 }
 
 // renderTemplate executes the named HTML template.

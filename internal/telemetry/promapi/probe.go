@@ -74,9 +74,7 @@ func (h *handler) serveProbe(w http.ResponseWriter, r *http.Request) {
 	querymem.From(r.Context()).Shrink(int64(cap(body))) // a slow client holds only the response
 	w.Header().Set("Content-Type", string(format))
 	w.Header().Set("Cache-Control", "no-store")
-	to, end := route.Compress(w, r)
-	defer end()
-	_, _ = to.Write(body) // fails only if the client has disconnected
+	_, _ = w.Write(body) // fails only if the client has disconnected
 }
 
 // probe evaluates the records of a request at one time, and returns the complete response body.

@@ -180,7 +180,7 @@ func TestProbe_NegotiatesTheFormat(t *testing.T) {
 			acceptOfPrometheus2: expfmt.TypeTextPlain, acceptOfPrometheus3: expfmt.TypeTextPlain, string(expfmt.FmtProtoDelim): expfmt.TypeProtoDelim,
 		} {
 			p.header.Set("Accept", accept)
-			w := p.get(recordParameters("n=absent_over_time(unknown[5m])"))
+			w := p.get(recordParameters(strings.Repeat("n", 2000) + "=absent_over_time(unknown[5m])")) // long enough for gzip
 			body, err := gzip.NewReader(w.Body)
 			if err != nil {
 				t.Fatal(err)

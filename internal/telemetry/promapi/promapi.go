@@ -120,14 +120,14 @@ func Routes(sources query.Opener, errMapper rpcerr.Mapper, m *metrics.Metrics, o
 	} {
 		routes = append(routes, route.Route{
 			Pattern: pathPrefix + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: writeError,
-			Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, path, e) }),
+			Handler: route.Compress(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, path, e) })),
 		})
 	}
 
 	// A probe is a query under admission control, not a health check of the kind route.Probe.
 	return append(routes, route.Route{
 		Pattern: probePath, Methods: []string{http.MethodGet}, Permission: route.Read, WriteError: route.WriteTextError,
-		Handler: http.HandlerFunc(h.serveProbe),
+		Handler: route.Compress(http.HandlerFunc(h.serveProbe)),
 	})
 }
 
@@ -145,10 +145,8 @@ func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e e
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
-	to, end := route.Compress(w, r)
-	defer end()
 	b := responseBuffers.Get().(*bufio.Writer)
-	b.Reset(to)
+	b.Reset(w)
 	defer func() {
 		b.Reset(nil)
 		responseBuffers.Put(b)
