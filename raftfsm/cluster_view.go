@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftshim"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
@@ -109,13 +110,12 @@ var (
 	errWrongDataDir = errors.New("the member runs on another data directory than the one it joined with")
 )
 
-// checkResponder returns an error unless a response with the given IDs comes from the server s. Old
-// versions report no UUID.
+// checkResponder returns an error unless a response with the given IDs comes from the server s.
 func checkResponder(s raft.Server, id, uuid string) error {
 	switch wantID, wantUUID := roster.Split(s.ID); {
 	case id != wantID:
 		return fmt.Errorf("a different member, %q, responded at the member's address", id)
-	case uuid != "" && uuid != wantUUID:
+	case uuid != wantUUID:
 		return errWrongDataDir
 	}
 	return nil
@@ -123,11 +123,21 @@ func checkResponder(s raft.Server, id, uuid string) error {
 
 // fetchHeartbeat sends a health check to a member.
 func (v *clusterView) fetchHeartbeat(ctx context.Context, s raft.Server) (Heartbeat, error) {
+	h, err := v.fetchHeartbeatAt(ctx, string(s.Address))
+	return h, cmp.Or(err, checkResponder(s, h.ID, h.UUID))
+}
+
+// fetchHeartbeatAt sends a health check to any server. It returns a *release.TooOldError for one that is too old,
+// which therefore cannot connect, join, supply a repair, or count towards a cluster format.
+func (v *clusterView) fetchHeartbeatAt(ctx context.Context, address string) (Heartbeat, error) {
 	if v.peers == nil {
 		return Heartbeat{}, errNoPeers
 	}
-	h, err := v.peers.Heartbeat(ctx, string(s.Address))
-	return h, cmp.Or(err, checkResponder(s, h.ID, h.UUID))
+	h, err := v.peers.Heartbeat(ctx, address)
+	if err != nil {
+		return h, err
+	}
+	return h, release.CheckPeer(h.ID+" at "+address, h.Version)
 }
 
 // fetchVerification requests a member's result of a verification.

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/transport"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -102,6 +103,10 @@ func TestBootstrap_NotInADirectoryOfAnotherCluster(t *testing.T) {
 type fixedJoinReply struct {
 	Peers
 	clusterID string
+}
+
+func (fixedJoinReply) Heartbeat(context.Context, string) (Heartbeat, error) {
+	return Heartbeat{Version: release.Current}, nil
 }
 
 func (p fixedJoinReply) Join(context.Context, string, Join) (JoinReply, error) {

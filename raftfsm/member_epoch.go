@@ -387,7 +387,7 @@ func (n *Node) undoEpochsOf(member string, ofPeers ...LaterEpoch) (bool, error) 
 }
 
 // fetchRecordsOfPeers returns the records of the other members, including those that this one rejects as
-// outdated. Version 0.6.0 keeps such a record, and rejects values until it is undone.
+// outdated. A peer with an older configuration may keep such a record, and rejects values until it is undone.
 func (n *Node) fetchRecordsOfPeers() (records []LaterEpoch) {
 	if n.o.Peers == nil {
 		return nil

@@ -167,6 +167,9 @@ func Migrate(ctx context.Context, o Options) error {
 	if err != nil {
 		return err
 	}
+	if err := checkCanHoldUpgrade(o); err != nil {
+		return err
+	}
 	return datadir.Migrate(ctx, o.Dir, o.ID, o.Logger)
 }
 

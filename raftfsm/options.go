@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/proposer"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
@@ -142,8 +143,12 @@ type Options struct {
 	// That default is raised to at least 1 GiB, and then capped at a quarter of the volume.
 	MinFreeDisk int64
 
-	// Version is the program version, reported to the leader in every heartbeat.
+	// Version is the program version, reported in every heartbeat. It must begin with release.Current, its default.
 	Version string
+
+	// HoldUpgrade keeps the cluster at its format, so that it can return to the previous release. Open then rejects
+	// a directory whose format is too old for writes.
+	HoldUpgrade bool
 
 	// Logger receives log messages for operators. Nil discards them.
 	Logger *slog.Logger
@@ -162,7 +167,7 @@ type Options struct {
 
 	hasExplicitLimits bool              // SnapshotBytes or Storage.HeadLimit was given, so neither limit grows
 	requiredPrecision int               // Precision before its default is applied; with 0, the member may join any cluster
-	reportedFormats   map[string]uint32 // test hook: the formats to report; nil reports all supported formats
+	formats           *formatRange      // test hook: the formats of another release; nil selects those of this one
 	onOpened          func(*storage.DB) // test hook: called before any entry is applied, to inject faults
 
 	wrapFSM          func(raft.FSM) raft.FSM // test hook: wraps the state machine that Raft calls
@@ -218,6 +223,8 @@ func (o Options) withDefaults() Options {
 	o.sharedEntryBytes = cmp.Or(o.sharedEntryBytes, proposer.DefaultSharedEntryBytes)
 	o.HoldLog = cmp.Or(o.HoldLog, DefaultHoldLog)
 	o.maxUnappliedBytes = cmp.Or(o.maxUnappliedBytes, defaultMaxUnappliedBytes)
+	o.Version = cmp.Or(o.Version, release.Current)
+	o.formats = cmp.Or(o.formats, &formatRange{previous: previousReleaseFormat, newest: storage.LatestClusterFormat()})
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.freeDiskBytes == nil {
 		o.freeDiskBytes = freeDiskBytes

@@ -48,7 +48,7 @@ type Damage struct{ Table, Key, Error string }
 // MemberVerification is one member's result of a verification.
 type MemberVerification struct {
 	ID, Address string
-	UUID        string // ID of the data directory; empty if the member is too old to report it
+	UUID        string // ID of the data directory
 	Phase       Phase
 	// Index is the log index of the Verify entry. In PhaseWaiting and PhaseSkipped it is the
 	// member's applied index instead.

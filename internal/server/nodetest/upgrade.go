@@ -21,6 +21,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
+var uuid = strings.Repeat("0", 32)
+
 var errDown = errors.New("the member is down")
 
 // lateMember is a member that responds to heartbeats only once isUp is set.
@@ -34,7 +36,7 @@ func (m *lateMember) Heartbeat(context.Context, string) (raftfsm.Heartbeat, erro
 		return raftfsm.Heartbeat{}, errDown
 	}
 	formats := map[string]uint32{"cluster_format": uint32(storage.ClusterFormat9)}
-	return raftfsm.Heartbeat{ID: "late", WallMs: time.Now().UnixMilli(), FreeDiskBytes: -1, Version: release.Current, Formats: formats}, nil
+	return raftfsm.Heartbeat{ID: "late", UUID: uuid, WallMs: time.Now().UnixMilli(), FreeDiskBytes: -1, Version: release.Current, Formats: formats}, nil
 }
 
 func (*lateMember) Hello(context.Context, string, raftfsm.Hello) (raftfsm.Hello, error) {
@@ -52,7 +54,7 @@ func OpenUpgrading(t testing.TB) (leader *raftfsm.Node, upgrade func()) {
 		}
 	}
 
-	dir, uuid := t.TempDir(), strings.Repeat("0", 32)
+	dir := t.TempDir()
 	must(os.WriteFile(filepath.Join(dir, "member.json"), fmt.Appendf(nil, `{"id":"leader","uuid":%q,"log_may_end_at":[2]}`, uuid), 0o600))
 	must(os.Mkdir(filepath.Join(dir, "group-0"), 0o700))
 	db, err := storage.Open(filepath.Join(dir, "group-0", "state.db"), storage.Options{})

@@ -54,5 +54,6 @@ func Retryable(err error) bool {
 	case errors.As(err, new(raftfsm.NotLeaderError)):
 		return true
 	}
-	return errors.Is(err, ErrNotLeader) || errors.Is(err, raftfsm.ErrNoLeader) || errors.Is(err, raftfsm.ErrIndeterminate) || errors.Is(err, raftfsm.ErrOverloaded)
+	return errors.Is(err, ErrNotLeader) || errors.Is(err, raftfsm.ErrNoLeader) || errors.Is(err, raftfsm.ErrIndeterminate) ||
+		errors.Is(err, raftfsm.ErrOverloaded) || errors.Is(err, raftfsm.ErrUpgrading)
 }

@@ -57,11 +57,7 @@ func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
 
 func encodeMarked(t testing.TB, clockMs int64, list []storage.Marked) []byte {
 	t.Helper()
-	format := storage.ClusterFormat1
-	for i := range list {
-		format = max(format, list[i].Format())
-	}
-	p, err := MarkedPayload(list, format)
+	p, err := MarkedPayload(list)
 	if err != nil {
 		t.Fatalf("MarkedPayload = %v", err)
 	}
@@ -131,9 +127,6 @@ func TestEntry_DecodesStreams(t *testing.T) {
 	if err != nil || len(got.Marked) != 1 || !reflect.DeepEqual(got.Marked[0].Reports, sampleStreams()[0].Reports) || !bytes.Equal(encodeMarked(t, 1, got.Marked), entry) {
 		t.Errorf("Decode(Streams) = %+v, %v", got, err)
 	}
-	if _, err := MarkedPayload(sampleStreams(), storage.ClusterFormat1); err == nil {
-		t.Error("MarkedPayload(streams, format 1) succeeds")
-	}
 }
 
 // The bytes of an entry are frozen: a change here breaks every existing log.
@@ -164,7 +157,18 @@ func TestEntry_BytesArePinned(t *testing.T) {
 	f("SetClock", EncodeSetClock(-1, 300), pinnedSetClock)
 	f("Coarse", EncodeCoarse(-1, sampleCoarse()), pinnedCoarse)
 	f("Token", EncodeToken(-1, sampleToken()), pinnedToken)
-	f("Marked", encodeMarked(t, -1, sampleMarked()), pinnedMarked)
+}
+
+// A member stops at an entry that it cannot read. So during a rolling upgrade, every kind that may be written must be
+// known to the previous release.
+func TestEntry_HasNoKindThatNeedsANewFormat(t *testing.T) {
+	const lastKindOfFormat9 = 21
+	for kind := lastKindOfFormat9 + 1; kind <= math.MaxUint8; kind++ {
+		_, err := Decode(appendChecksum(appendHeader(nil, byte(kind), 0)))
+		if err == nil || !strings.Contains(err.Error(), "is unknown") {
+			t.Errorf("Decode(kind %d) = %v, want an unknown kind: write it only in its cluster format, and test that", kind, err)
+		}
+	}
 }
 
 func TestEntry_HasACommandIDOnlyInSteps(t *testing.T) {
@@ -234,9 +238,11 @@ func TestEntry_DecodesSums(t *testing.T) {
 	}
 }
 
+// Only an old log has this kind.
 func TestEntry_DecodesMarked(t *testing.T) {
-	got, err := Decode(encodeMarked(t, 1, sampleMarked()))
-	if want := (storage.Entry{ClockMs: 1, Kind: storage.KindMarked, Marked: sampleMarked()}); err != nil || !reflect.DeepEqual(got, want) {
+	entry, _ := hex.DecodeString(strings.ReplaceAll(pinnedMarked, " ", ""))
+	got, err := Decode(entry)
+	if want := (storage.Entry{ClockMs: -1, Kind: storage.KindMarked, Marked: sampleMarked()}); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("Marked =\n%+v, %v, want\n%+v", got, err, want)
 	}
 	large := storage.Marked{Marks: []storage.Mark{{Value: make([]byte, storage.MaxMarkBytes+1)}}}
@@ -357,27 +363,24 @@ func TestEntry_DecodesGaps(t *testing.T) {
 	if got, err := Decode(entry); err != nil || !reflect.DeepEqual(got.Marked, list) {
 		t.Errorf("Decode = %+v, %v, want %+v", got.Marked, err, list)
 	}
-	if _, err := MarkedPayload(list, storage.ClusterFormat6); err == nil {
-		t.Error("MarkedPayload(gaps, format 6) succeeds")
-	}
 }
 
 // pinnedCompressedStreams has three empty updates: two literal bytes, and a copy of eight.
 const pinnedCompressedStreams = "01110002" + "0a" + "040300" + "1101"
 
-func TestEntry_CompressesStreamsFromFormat7(t *testing.T) {
+func TestEntry_CompressesLargeStreams(t *testing.T) {
 	if e, err := Decode(withChecksum(pinnedCompressedStreams)); err != nil || len(e.Marked) != 3 {
 		t.Errorf("Decode(%s) = %+v, %v, want three updates", pinnedCompressedStreams, e, err)
 	}
-	list := slices.Repeat(sampleStreams(), 20)
-	for format, kind := range map[storage.ClusterFormat]byte{6: KindStreams, 7: KindCompressedStreams} {
-		p, err := MarkedPayload(list, format)
+	for repeats, kind := range map[int]byte{1: KindStreams, 20: KindCompressedStreams} {
+		list := slices.Repeat(sampleStreams(), repeats)
+		p, err := MarkedPayload(list)
 		if err != nil {
 			t.Fatal(err)
 		}
 		entry := EncodePayloads(1, &p, &p)
 		if e, err := Decode(entry); err != nil || entry[1] != kind || !reflect.DeepEqual(e.Marked, slices.Concat(list, list)) {
-			t.Errorf("format %d: kind %d decodes to %+v, %v, want kind %d and the same updates", format, entry[1], e, err, kind)
+			t.Errorf("%d updates: kind %d decodes to %+v, %v, want kind %d and the same updates", repeats, entry[1], e, err, kind)
 		}
 	}
 	for _, block := range []string{"", "0a040300", "ffffffff07"} {

@@ -173,9 +173,6 @@ const (
 	KindSetClock   = 9
 	KindSums       = 10
 
-	// Each kind added after version 0.1.0 must be listed with its minimum cluster format in
-	// gatedKinds of package raftfsm.
-
 	KindCoarse = 11
 	KindToken  = 12
 	KindMarked = 13
@@ -187,8 +184,6 @@ const (
 	KindDeleteInSteps     = 19
 	KindQuarantineInSteps = 20
 	KindRemovalStep       = 21
-
-	// KindFormat and KindInitFormat set the cluster format, so they require no minimum format.
 
 	KindFormat     = 14
 	KindInitFormat = 15
@@ -317,8 +312,8 @@ func EncodeVerify(clockMs int64, id [16]byte) []byte {
 	return appendChecksum(append(appendHeader(nil, KindVerify, clockMs), id[:]...))
 }
 
-// EncodeRemoval returns the entry for e, which is of storage.KindDelete or storage.KindQuarantine. It omits
-// the command ID unless e.InSteps is set, because members of earlier formats would reject the entry.
+// EncodeRemoval returns the entry for e, which is of storage.KindDelete or storage.KindQuarantine. Only the
+// kinds for e.InSteps have a command ID.
 func EncodeRemoval(clockMs int64, e *storage.Entry, id commandid.ID) []byte {
 	b := appendHeader(nil, KindOfRemoval(e), clockMs)
 	if e.Kind == storage.KindDelete {

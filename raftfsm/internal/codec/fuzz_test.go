@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
@@ -31,7 +32,7 @@ func FuzzEntry(f *testing.F) {
 	f.Add(strip(EncodeSetClock(1, -2)))
 	f.Add(strip(EncodeCoarse(1, sampleCoarse())))
 	f.Add(strip(EncodeToken(1, sampleToken())))
-	f.Add(strip(encodeMarked(f, 1, sampleMarked())))
+	f.Add(strip(withChecksum(strings.ReplaceAll(pinnedMarked[:len(pinnedMarked)-2*crc32.Size], " ", ""))))
 	f.Add(strip(encodeMarked(f, 1, sampleStreams())))
 	f.Add(strip(withChecksum(pinnedCompressedStreams)))
 	f.Fuzz(func(t *testing.T, body []byte) {

@@ -15,7 +15,7 @@ import (
 func TestMarkedPayload_RejectsWhatCannotBeDecoded(t *testing.T) {
 	f := func(desc string, wantValid bool, list ...storage.Marked) {
 		t.Helper()
-		if _, err := MarkedPayload(list, storage.LatestClusterFormat()); (err == nil) != wantValid {
+		if _, err := MarkedPayload(list); (err == nil) != wantValid {
 			t.Errorf("MarkedPayload with %s = %v, want success: %v", desc, err, wantValid)
 		}
 	}

@@ -23,10 +23,9 @@ type Payload struct {
 	itemCount      int
 	body           []byte
 	mergedSketches []encodedMergedSketch
-	mayCompress    bool // the cluster format allows KindCompressedStreams
 }
 
-// Kind returns KindBatches, KindMarked or KindStreams.
+// Kind returns KindBatches or KindStreams.
 func (p *Payload) Kind() byte { return p.kind }
 
 // Size returns the encoded size in bytes, excluding the sketches that the leader merged
@@ -55,23 +54,17 @@ func BatchPayload(batches []storage.Batch) (Payload, error) {
 	return p, nil
 }
 
-// MarkedPayload encodes stream updates, each with its values and checkpoints. The cluster format
-// selects the encoding. The error is ErrTooLarge or names an invalid update.
-func MarkedPayload(list []storage.Marked, format storage.ClusterFormat) (Payload, error) {
+// MarkedPayload encodes stream updates, each with its values and checkpoints. The error is ErrTooLarge or names an
+// invalid update.
+func MarkedPayload(list []storage.Marked) (Payload, error) {
 	if len(list) > MaxBatches {
 		return Payload{}, ErrTooLarge
 	}
-	p := Payload{kind: KindMarked, itemCount: len(list), body: make([]byte, 0, estimateStreamValuesSize(list))}
-	if format >= storage.ClusterFormat2 {
-		p.kind, p.mayCompress = KindStreams, format >= storage.ClusterFormat7
-	}
+	p := Payload{kind: KindStreams, itemCount: len(list), body: make([]byte, 0, estimateStreamValuesSize(list))}
 	for i := range list {
 		var err error
-		switch p.body, err = appendStreamValues(p.body, &list[i]); {
-		case err != nil:
-		case list[i].Format() > max(format, storage.ClusterFormat1):
-			err = fmt.Errorf("stream fields require cluster format %d", list[i].Format())
-		case p.kind == KindStreams:
+		p.body, err = appendStreamValues(p.body, &list[i])
+		if err == nil {
 			p.body, err = appendOptionalStreamFields(p.body, &list[i])
 		}
 		if err != nil {
@@ -94,7 +87,7 @@ func EncodePayloads(clockMs int64, payloads ...*Payload) []byte {
 		count += p.itemCount
 		sums += len(p.mergedSketches)
 	}
-	if payloads[0].mayCompress && size >= minCompressedBytes {
+	if kind == KindStreams && size >= minCompressedBytes {
 		if entry := encodeCompressedStreams(clockMs, count, payloads); entry != nil {
 			return entry
 		}

@@ -418,8 +418,7 @@ func (s *Store) writeToStableStore(key []byte, set func() error) error {
 }
 
 // Close moves the entries of the journals to raft.db and closes the files. It resets the journals
-// to their oldest file format. Version 0.1.0 can therefore still open the log after an offline
-// command of this version.
+// to their oldest file format, so that an offline command leaves a log that the release which wrote it can open.
 func (s *Store) Close() error {
 	return errors.Join(s.withWriteLock(func() error {
 		if err := s.storeInBolt(nil); err != nil {

@@ -372,7 +372,7 @@ func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {
 
 func encodeMarked(t testing.TB, clockMs int64, list []storage.Marked) []byte {
 	t.Helper()
-	p, err := codec.MarkedPayload(list, storage.ClusterFormat1)
+	p, err := codec.MarkedPayload(list)
 	if err != nil {
 		t.Fatalf("MarkedPayload = %v", err)
 	}

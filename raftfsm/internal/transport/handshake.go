@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
 // Handshake is the state that two members compare before they exchange Raft messages.
@@ -56,4 +57,12 @@ func parseHandshake(h http.Header) (hs Handshake, err error) {
 		}
 	}
 	return hs, err
+}
+
+// statedRelease returns the release in the headers of an upgrade, or "" if they do not tell it.
+func statedRelease(h http.Header) string {
+	if h.Get(headerReceipts) == "" {
+		return "0.7.0 or earlier" // such a peer could not even read the connection
+	}
+	return h.Get(release.Header)
 }

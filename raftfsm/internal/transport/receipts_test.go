@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -33,7 +34,7 @@ type testLink struct {
 
 	rate          progress.Rate
 	cutAt         time.Time
-	hidesReceipts bool // each side takes the other for version 0.7.0
+	hidesReceipts bool // each side takes the other for a release without receipts
 
 	freeAt     time.Time
 	lastQueued time.Duration // time that the last packet spent in the queue
@@ -173,11 +174,11 @@ func TestReceipts_AppendEndsWithItsTerm(t *testing.T) {
 	})
 }
 
-func TestReceipts_AreNotUsedWithAnOldPeer(t *testing.T) {
+func TestReceipts_PeerWithoutThemIsRefused(t *testing.T) {
 	withLink(t, minBytesPerSecond, func(t *testing.T, l *testLink) {
 		l.hidesReceipts = true
-		if _, err := l.appendEntry(2 << 20); err != nil {
-			t.Errorf("append = %v", err)
+		if _, err := l.appendEntry(1); err == nil || !strings.Contains(err.Error(), `runs version "0.7.0 or earlier"`) {
+			t.Errorf("append = %v, want a refusal of the release", err)
 		}
 	})
 }

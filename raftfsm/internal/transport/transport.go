@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
 // A Raft connection opens with this exchange. Neither message has a body.
@@ -34,7 +36,8 @@ import (
 //	Dmt-History: <cluster epoch, empty for the first>
 //	Dmt-Committed: <index> <term> <checksum in hex: the last entry known to be committed>
 //	Dmt-Tail: <the same for the entries after it, separated by commas>
-//	Dmt-Receipts: 1 (absent up to version 0.7)
+//	Dmt-Receipts: 1
+//	Dmt-Release: <release of the sender; absent in 0.10.1 and 0.10.2>
 //
 //	HTTP/1.1 101 Switching Protocols
 //	Connection: Upgrade
@@ -42,7 +45,8 @@ import (
 //	Dmt-History: <as above>
 //	Dmt-Committed: <the entry at that index, or the last committed one if that is earlier>
 //	Dmt-Tail: <as above>
-//	Dmt-Receipts: <as above>
+//	Dmt-Receipts: 1
+//	Dmt-Release: <release of the receiver>
 //
 // After that the connection carries raft.NetworkTransport's bytes, and receipts. The dialer
 // writes none of them before it has read the 101.
@@ -80,6 +84,8 @@ type Member interface {
 	// Handshake returns the local epoch and the checksums of recent log entries, so that a peer can
 	// compare the two logs. The argument upTo is the peer's commit index.
 	Handshake(upTo uint64) Handshake
+	// CheckRelease returns an error if peer is too old. The release is empty if the peer has not stated it.
+	CheckRelease(peer raft.ServerID, stated string) error
 	// CheckHandshake returns an error if the connection to peer must be rejected.
 	CheckHandshake(peer raft.ServerID, h Handshake) error
 	// RejectionError builds the error that Dial returns for an HTTP error response.
@@ -224,14 +230,15 @@ func (l *Layer) Dial(endpoint raft.ServerAddress, timeout time.Duration) (net.Co
 	}
 
 	began := time.Now()
-	hasReceipts, err := l.sendUpgradeRequest(c, address, timeout)
+	stated, err := l.sendUpgradeRequest(c, address, timeout)
+	roundTrip := time.Since(began)
+	if err == nil {
+		err = l.member.CheckRelease(target, stated)
+	}
 	if err != nil {
 		return nil, errors.Join(err, ignoreErrClosed(c.Close()))
 	}
-	if hasReceipts {
-		return newSenderConn(c, time.Since(began)), nil
-	}
-	return c, nil
+	return newSenderConn(c, roundTrip), nil
 }
 
 func ignoreErrClosed(err error) error {
@@ -241,48 +248,48 @@ func ignoreErrClosed(err error) error {
 	return err
 }
 
-func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Duration) (hasReceipts bool, _ error) {
+// sendUpgradeRequest performs the handshake, and returns the release that the peer has stated.
+func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Duration) (stated string, _ error) {
 	cluster := l.member.ClusterID()
 	if cluster == "" {
-		return false, errors.New("raftfsm: dial: the cluster id is not known yet")
+		return "", errors.New("raftfsm: dial: the cluster id is not known yet")
 	}
 	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
-		return false, err
+		return "", err
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: Upgrade\r\nUpgrade: %s\r\n", upgradePath, address, upgradeProtocol)
 	for _, h := range append([][2]string{
 		{headerCluster, cluster}, {headerGroup, "0"}, {headerMember, string(l.member.LocalID())}, {headerTarget, string(c.peer)},
-		{headerReceipts, "1"},
+		{headerReceipts, "1"}, {release.Header, release.Current},
 	}, l.member.Handshake(math.MaxUint64).headers()...) {
 		fmt.Fprintf(&b, "%s: %s\r\n", h[0], h[1])
 	}
 	b.WriteString("\r\n")
 	if _, err := io.WriteString(c.Conn, b.String()); err != nil {
-		return false, fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return "", fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	resp, err := http.ReadResponse(c.r, &http.Request{Method: http.MethodGet})
 	if err != nil {
-		return false, fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return "", fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	// The body is empty after a 101 response. After any other response, the caller closes the
 	// connection.
 	defer func() { _ = resp.Body.Close() }()
 	theirs, err := parseHandshake(resp.Header)
-	// Compare the logs only if the peer sent its log position. A peer omits that header if it runs
-	// version 0.1.0, or rejected the request early.
+	// A peer that rejects the request early sends no log position.
 	if err == nil && resp.Header.Get(headerCommitted) != "" {
 		err = l.member.CheckHandshake(c.peer, theirs)
 	}
 	if err != nil {
-		return false, fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return "", fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	if resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != upgradeProtocol {
 		reason, err := io.ReadAll(io.LimitReader(resp.Body, 512))
 		if err != nil {
 			reason = []byte("(" + err.Error() + ")")
 		}
-		return false, l.member.RejectionError(address, resp.StatusCode, strings.TrimSpace(string(reason)))
+		return "", l.member.RejectionError(address, resp.StatusCode, strings.TrimSpace(string(reason)))
 	}
-	return resp.Header.Get(headerReceipts) == "1", c.SetDeadline(time.Time{})
+	return statedRelease(resp.Header), c.SetDeadline(time.Time{})
 }

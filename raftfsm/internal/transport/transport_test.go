@@ -16,6 +16,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 
@@ -41,6 +42,10 @@ func (f fakeMember) ValidID(id raft.ServerID) bool                              
 
 // Term changes with each hour of fake time.
 func (f fakeMember) Term() uint64 { return uint64(time.Now().UTC().Hour() + 1) }
+
+func (fakeMember) CheckRelease(peer raft.ServerID, stated string) error {
+	return release.CheckPeer(string(peer), stated)
+}
 
 func (f fakeMember) Handshake(uint64) Handshake { return f.handshake }
 func (f fakeMember) CheckHandshake(_ raft.ServerID, hs Handshake) error {
@@ -160,7 +165,7 @@ func TestLayer_KeepsEarlyBytes(t *testing.T) {
 			if _, err := http.ReadRequest(bufio.NewReader(c)); err != nil {
 				return
 			}
-			io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: dmt-raft/1\r\n\r\nearly")
+			io.WriteString(c, "HTTP/1.1 101 Switching Protocols\r\nDmt-Receipts: 1\r\nDmt-Release: "+release.Current+"\r\nConnection: Upgrade\r\nUpgrade: dmt-raft/1\r\n\r\nearly")
 			io.Copy(io.Discard, c)
 		}()
 		out, err := dialer(t, "c1").Dial(Endpoint(b, ln.Addr().String()), time.Second)
@@ -175,7 +180,8 @@ func TestLayer_KeepsEarlyBytes(t *testing.T) {
 
 func upgradeText(cluster, member, target, group string) string {
 	return "GET /raft HTTP/1.1\r\nHost: x\r\nConnection: keep-alive, Upgrade\r\nUpgrade: dmt-raft/1\r\n" +
-		"Dmt-Cluster: " + cluster + "\r\nDmt-Member: " + member + "\r\nDmt-Target: " + target + "\r\nDmt-Group: " + group + "\r\n\r\n"
+		"Dmt-Cluster: " + cluster + "\r\nDmt-Member: " + member + "\r\nDmt-Target: " + target + "\r\nDmt-Group: " + group +
+		"\r\nDmt-Receipts: 1\r\nDmt-Release: " + release.Current + "\r\n\r\n"
 }
 
 func TestLayer_RejectsBeforeAnyByteIsDecoded(t *testing.T) {

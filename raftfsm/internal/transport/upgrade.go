@@ -4,13 +4,13 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 )
 
@@ -26,9 +26,14 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	from := raft.ServerID(r.Header.Get(headerMember))
+	if err := l.member.CheckRelease(from, statedRelease(r.Header)); err != nil {
+		http.Error(w, err.Error(), http.StatusPreconditionFailed)
+		return
+	}
+
 	theirs, err := parseHandshake(r.Header)
 	ours := l.member.Handshake(theirs.Committed.Index)
-	if err == nil && r.Header.Get(headerCommitted) != "" { // version 0.1.0 sends no handshake
+	if err == nil {
 		err = l.member.CheckHandshake(from, theirs)
 	}
 	if err != nil {
@@ -52,12 +57,8 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	accepted := net.Conn(c)
-	if r.Header.Get(headerReceipts) == "1" {
-		accepted = &receiverConn{raftConn: c}
-	}
 	select {
-	case l.acceptedConns <- accepted:
+	case l.acceptedConns <- &receiverConn{raftConn: c}:
 	case <-l.done:
 		_ = c.Close() // the transport was closed during the handshake
 	}
@@ -71,7 +72,7 @@ func writeUpgradeResponse(c *raftConn, w *bufio.Writer, hs Handshake) error {
 	// Write errors can be ignored here, because the bufio.Writer returns its first error from
 	// Flush.
 	_, _ = io.WriteString(w, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: "+upgradeProtocol+"\r\n")
-	for _, h := range append(hs.headers(), [2]string{headerReceipts, "1"}) {
+	for _, h := range append(hs.headers(), [2]string{headerReceipts, "1"}, [2]string{release.Header, release.Current}) {
 		_, _ = fmt.Fprintf(w, "%s: %s\r\n", h[0], h[1])
 	}
 	_, _ = io.WriteString(w, "\r\n")
