@@ -27,6 +27,7 @@ type federationService struct {
 func (s *Server) federationRoutes(options connect.HandlerOption) []route.Route {
 	service := &federationService{s, parts.Service{Node: s.raftNode, Reader: s.reader, Observe: s.metrics.ObserveQuery}}
 	_, h := dmtv1connect.NewFederationHandler(service, options, connect.WithCompressMinBytes(math.MaxInt)) // sketches hardly compress
+	h = withReleaseHeader(h)
 	return []route.Route{
 		{Pattern: dmtv1connect.FederationIdentifyProcedure, Permission: route.AnyRole, Handler: h, Diagnostic: true},
 		{Pattern: dmtv1connect.FederationBeginProcedure, Permission: route.Read, Handler: h},

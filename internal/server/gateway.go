@@ -16,6 +16,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/gateway"
 	"github.com/distributed-median-tracker/dmt/internal/server/listener"
@@ -115,7 +116,7 @@ func StartGateway(ctx context.Context, o GatewayOptions) (_ *Gateway, err error)
 	}
 	g := &Gateway{
 		frontend:     front,
-		version:      o.Version,
+		version:      cmp.Or(o.Version, release.Current),
 		certificates: certificates,
 		served:       make(chan struct{}),
 		failed:       make(chan struct{}),
@@ -146,7 +147,7 @@ func StartGateway(ctx context.Context, o GatewayOptions) (_ *Gateway, err error)
 	}
 
 	g.shutdownCtx, g.beginShutdown = context.WithCancel(context.Background())
-	g.metrics.RegisterGatewayState(o.Version, g.listener.Stats, certificates)
+	g.metrics.RegisterGatewayState(g.version, g.listener.Stats, certificates)
 	g.prepareReads(g.shutdownCtx, o.Options, nil) // each request brings its own store
 	g.readService = &readService{
 		sources:    g.Clusters,

@@ -52,7 +52,7 @@ func startDecidingClusters(t *testing.T) func(route.Permission, [2]connect.Code)
 			t.Fatal(err)
 		}
 		_, handler := dmtv1connect.NewFederationHandler(&members[i])
-		server := &http.Server{Handler: handler}
+		server := &http.Server{Handler: statingRelease(handler)}
 		go server.Serve(l)
 		t.Cleanup(func() { server.Close() })
 

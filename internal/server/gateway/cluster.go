@@ -42,6 +42,18 @@ type member struct {
 	url        *url.URL
 	transport  connect.HTTPClient
 	federation dmtv1connect.FederationClient
+	release    *releaseCheck
+}
+
+func newMember(address string, u *url.URL, reader connect.HTTPClient) *member {
+	check := &releaseCheck{base: reader, address: address, tracker: dmtv1connect.NewTrackerClient(reader, u.String(), responseLimit)}
+	return &member{
+		address:    address,
+		url:        u,
+		transport:  check,
+		federation: dmtv1connect.NewFederationClient(check, u.String(), responseLimit),
+		release:    check,
+	}
 }
 
 // parseAddress converts host:port or a URL to a base URL.
@@ -314,6 +326,11 @@ func (t writeTransport) RoundTrip(r *http.Request) (res *http.Response, err erro
 			if err != nil {
 				return nil, err
 			}
+		}
+
+		if err := m.release.beforeWrite(ctx); err != nil {
+			c.avoid(m)
+			return nil, errors.Join(err, out.Body.Close())
 		}
 
 		res, err = sendWrite(t.client, out)

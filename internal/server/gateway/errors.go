@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -55,10 +56,10 @@ func (e *clusterError) isMemberSpecific() bool {
 // rank orders the failures of a cluster's members by how much they tell.
 func (e *clusterError) rank() int {
 	switch {
-	case e.wire == nil:
-		return 0
 	case e.state == api.ClusterOutdated:
 		return 1
+	case e.wire == nil:
+		return 0
 	default:
 		return 2
 	}
@@ -88,7 +89,12 @@ func (c *cluster) classify(m *member, err error, timeout time.Duration) *cluster
 		errors.Is(err, context.DeadlineExceeded) ||
 		code == connect.CodeDeadlineExceeded
 
+	tooOld, isTooOld := errors.AsType[*release.TooOldError](err)
+
 	switch {
+	case isTooOld:
+		e.state = api.ClusterOutdated
+		e.text = tooOld.Error()
 	case code == connect.CodeUnimplemented:
 		e.state = api.ClusterOutdated
 		e.text = fmt.Sprintf("%s cannot serve this gateway: upgrade its members to the gateway's release", m.address)

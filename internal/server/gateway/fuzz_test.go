@@ -89,7 +89,7 @@ func FuzzRead(f *testing.F) {
 		f.Fatal(err)
 	}
 	_, handler := dmtv1connect.NewFederationHandler(m)
-	server := &http.Server{Handler: handler}
+	server := &http.Server{Handler: statingRelease(handler)}
 	go server.Serve(l)
 	f.Cleanup(func() { server.Close() })
 	g, err := New(Config{

@@ -149,12 +149,7 @@ func New(cfg Config) (*Clusters, error) {
 		c := &cluster{name: settings.Name, addresses: settings.Addresses}
 		for _, address := range settings.Addresses {
 			u, _ := parseAddress(address, cfg.CA != nil) // Check has validated it
-			c.members = append(c.members, &member{
-				address:    address,
-				url:        u,
-				federation: dmtv1connect.NewFederationClient(reader, u.String(), responseLimit),
-				transport:  reader,
-			})
+			c.members = append(c.members, newMember(address, u, reader))
 		}
 
 		// A random start spreads several gateways over the members.

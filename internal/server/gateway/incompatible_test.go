@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
@@ -27,6 +28,24 @@ type scriptedMember struct {
 	dmtv1connect.UnimplementedFederationHandler
 	begun    *dmtv1.BeginResponse
 	messages []*dmtv1.ReadResponse
+	tracker  scriptedTracker
+}
+
+// scriptedTracker tells its version only in its status, as a member before 0.11.0 does.
+type scriptedTracker struct {
+	dmtv1connect.UnimplementedTrackerHandler
+	version             string
+	statusCalls, writes int
+}
+
+func (s *scriptedTracker) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
+	s.statusCalls++
+	return &dmtv1.StatusResponse{Version: s.version}, nil
+}
+
+func (s *scriptedTracker) Ingest(context.Context, *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
+	s.writes++
+	return new(dmtv1.IngestResponse), nil
 }
 
 func (m *scriptedMember) Begin(context.Context, *dmtv1.BeginRequest) (*dmtv1.BeginResponse, error) {
@@ -50,20 +69,23 @@ func startScriptedCluster(t *testing.T) (*Clusters, *scriptedMember) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member := &scriptedMember{begun: begun}
+	member := &scriptedMember{begun: begun, tracker: scriptedTracker{version: release.OldestPeer}}
 
 	network := new(memnet.Network)
 	l, err := network.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, handler := dmtv1connect.NewFederationHandler(member)
-	server := &http.Server{Handler: handler}
+	mux := http.NewServeMux()
+	mux.Handle(dmtv1connect.NewFederationHandler(member))
+	mux.Handle(dmtv1connect.NewTrackerHandler(&member.tracker))
+	server := &http.Server{Handler: mux}
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
 
 	g, err := New(Config{
 		Clusters: []Cluster{{Name: "eu", Addresses: []string{l.Addr().String()}}},
+		WriteTo:  "eu",
 		Timeout:  time.Minute, Dial: network.Dial, ObserveCall: func(string, string, time.Duration, int) {},
 	})
 	if err != nil {

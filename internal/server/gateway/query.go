@@ -37,7 +37,6 @@ func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time,
 	req.Partials = new(dmtv1.PartialsOptions)
 	o := evaluate.Options{Query: t.query, PartSize: form.PartSize}
 	if form.OmitsSketches(t.query) {
-		// An older cluster ignores the first field, and sends the count of each step.
 		req.Query.PresenceOnly = new(true)
 		req.Partials.CountsOnly = true
 		o.CountsOnly = true
@@ -53,7 +52,7 @@ func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time,
 		nodes := t.checkNodes(r.fanOut)
 		a.Unmatched = nodes.Unmatched
 		notes := r.notesOn(t.sent.Metric.Name())
-		a.Warnings = slices.Concat(t.warnings, s.warnOfWidening(r.fanOut, t.query), a.Warnings, notes.GetWarnings(), nodes.Warnings)
+		a.Warnings = slices.Concat(t.warnings, r.fanOut.warnOfWidening(), a.Warnings, notes.GetWarnings(), nodes.Warnings)
 
 		// A streamed query also asks for its metadata before it is complete.
 		if r.partials.peek() == nil {

@@ -26,8 +26,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-// writeTimeout ends a write to a member that reports no progress. A member of version 0.7.0 sends no reports, but
-// responds within ten seconds even during an election or an overload.
+// writeTimeout ends a write to a member that reports no progress. A member responds within ten seconds, even
+// during an election or an overload.
 const writeTimeout = 15 * time.Second
 
 // reportTimeout bounds the report of a rejected write. A longer time delays the sender's error while

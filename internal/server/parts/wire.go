@@ -44,7 +44,7 @@ func arrivalsToProto(s federation.Arrivals) *dmtv1.Arrivals {
 	return &dmtv1.Arrivals{Until: s.Until}
 }
 
-// ArrivalsFromProto converts a summary. A member of 0.4.0 sends none, so its series are unpredictable.
+// ArrivalsFromProto converts a summary. Without one, the series are unpredictable.
 func ArrivalsFromProto(m *dmtv1.Arrivals) federation.Arrivals {
 	if m == nil {
 		return federation.Arrivals{Until: window.MinTime}
@@ -186,7 +186,6 @@ func headToProto(h *federation.Head) *dmtv1.ReadHead {
 		})
 	}
 	for _, u := range h.Units {
-		// An older gateway would report the empty unit as a conflict.
 		stated := evaluate.StatedUnits(u.Units)
 		m.Units = append(m.Units, &dmtv1.Row{
 			Labels:    labelValues(u.Labels),

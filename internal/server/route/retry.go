@@ -20,7 +20,7 @@ import (
 // RESOURCE_EXHAUSTED. A permanent error is returned unchanged.
 //
 // Call it on the member that responds to the client. The leader cannot add the hints, because a
-// forwarded request uses another protocol, and the leader may run an older release.
+// forwarded request uses another protocol.
 func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
 	detail, _ := api.FromError(err) // nil if the error has no api.ErrorDetail
 	ms := detail.GetRetryAfterMs()

@@ -181,9 +181,8 @@ func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, 
 		v.Slips = append(v.Slips, api.WindowWarnings(prefix, form.Get(prefix+"from"), form.Get(prefix+"to"), v.TZ, ui.Reader.Now())...)
 	}
 
-	// A gateway cannot leave out a cluster that is too old only for periods.
 	reason := detail.GetReason()
-	if reason == api.ReasonClusterUnavailable || reason == api.ReasonClusterOutdated && form.Get("period") == "" {
+	if reason == api.ReasonClusterUnavailable || reason == api.ReasonClusterOutdated {
 		v.PartialLink = "./" + page + "?" + withParams(form, "partial", "true").Encode()
 	} else {
 		v.Notices = ui.Reader.Notices()
