@@ -2,6 +2,7 @@ package receiver
 
 import (
 	"context"
+	"encoding/hex"
 	"math"
 	"net/http"
 	"strings"
@@ -17,8 +18,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // newUpgradingReceiver returns the Receiver of nodetest.OpenUpgrading.
@@ -85,5 +88,40 @@ func TestUpgrade_ImportWaitsAndCountsOnce(t *testing.T) {
 		upgrade()
 		f.wantImport(req, "5")
 		f.wantImport(req, "0 after_first_data")
+	})
+}
+
+// Without its old checkpoint, the stream would take the point as a baseline, and lose three values.
+func TestUpgrade_OTLPContinuesACheckpointOfFormat1(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// The process started an hour before the fake clock did, and had 5 values 59 minutes later.
+		const checkpointOfFormat1 = "2180c0a98c92b1d2910d8090c5c383678190c5c383670b0000010005"
+		const export = `{"resourceMetrics":[{"resource":{"attributes":[{"key":"host.name","value":{"stringValue":"a"}}]},
+			"scopeMetrics":[{"metrics":[{"name":"m","exponentialHistogram":{"aggregationTemporality":2,"dataPoints":[
+			{"startTimeUnixNano":946681200000000000,"timeUnixNano":946684800000000000,"count":8,"positive":{"bucketCounts":[8]}}]}}]}]}]}`
+
+		rc := newTestReceiver(t, validate.Limits{})
+		rc.HTTPHandler(OTLP(otlp.Options{}, rc.Metrics))
+		points, _, err := otlp.Decode([]byte(export), otlp.JSON, otlp.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		old := storage.Mark{Key: points[0].Stream.LegacyKey, Before: storage.MarkHash(nil)}
+		if old.Value, err = hex.DecodeString(checkpointOfFormat1); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := rc.Node.IngestMarked(t.Context(), []storage.Marked{{Marks: []storage.Mark{old}}}); err != nil {
+			t.Fatal(err)
+		}
+
+		for range 2 {
+			if _, err := rc.commitPayload(t.Context(), &dmtv1.PeerExportRequest{Protocol: otlpProtocolName, Json: true, Body: []byte(export)}); err != nil {
+				t.Fatal(err)
+			}
+			wantMetrics(t, rc, "dmt_ingest_values_total 3")
+		}
+		if left, err := rc.Node.Store().Marks(t.Context(), []storage.MarkKey{old.Key}); err != nil || len(left[0]) > 0 {
+			t.Errorf("Marks(old key) = %x, %v, want no checkpoint", left, err)
+		}
 	})
 }
