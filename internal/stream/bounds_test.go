@@ -100,7 +100,7 @@ type heldSample struct {
 // points as the leader does.
 func ingest(t *testing.T, h streamtest.History, form sampleForm, since time.Duration) *ingestion {
 	in := &ingestion{
-		store:     newFormat7Store(t),
+		store:     newFakeStore(t),
 		since:     at(0) + int64(since),
 		newValues: make(map[sampleID]uint64),
 		latestAt:  make(map[string]int64),

@@ -11,12 +11,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func newFormat7Store(t *testing.T) *fakeStore {
-	s := newFakeStore(t)
-	s.storesEvidence = true
-	return s
-}
-
 // describeResult returns the number of new values or else the reason, and any confirmed values.
 // A question mark follows values that no rate explains.
 func describeResult(r Result) string {
@@ -113,20 +107,20 @@ func TestRules_AreTheSameForAllProtocols(t *testing.T) {
 		"nanoseconds":         "0:0=no_new_values 15:15000000000=implausible_rate 80000:2000000000000=implausible_rate 80015:2000000000007=7",
 	} {
 		for formName, form := range pointForms {
-			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+			t.Run(name+"/"+formName, func(t *testing.T) { newFakeStore(t).play(script, form) })
 		}
 	}
 }
 
 func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
 	const jump = "0:50000=unknown_age 15:50100=100 22:950100=jump 22:950100=no_new_values "
-	newFormat7Store(t).play(jump+"30:50200=conflict 37:950200=100 45:50300=conflict", pointForms["native"])
+	newFakeStore(t).play(jump+"30:50200=conflict 37:950200=100 45:50300=conflict", pointForms["native"])
 	for _, next := range []string{"45:950100=no_new_values+900000? 60:950200=100", "45:5=5+900000?"} {
-		newFormat7Store(t).play("0:50000=unknown_age 15:50100=100 30:950100=jump 30:950100=no_new_values "+next, pointForms["native"])
+		newFakeStore(t).play("0:50000=unknown_age 15:50100=100 30:950100=jump 30:950100=no_new_values "+next, pointForms["native"])
 	}
 	// A burst that is a small share of the total needs no explanation.
-	newFormat7Store(t).play("0:5000000=unknown_age 15:5000010=10 30:5100010=jump 45:5100020=10+100000", pointForms["native"])
-	s := newFormat7Store(t)
+	newFakeStore(t).play("0:5000000=unknown_age 15:5000010=10 30:5100010=jump 45:5100020=10+100000", pointForms["native"])
+	s := newFakeStore(t)
 	s.play(jump, pointForms["classic"])
 	r := s.apply(scrapedIdentity("a"), Point{At: at(37), Cumulative: true, Replica: 1, End: true})
 	if countedValues(r) != 900000 || r.Confirmed.At != at(22) {
@@ -134,17 +128,8 @@ func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
 	}
 }
 
-func TestRules_NeedNoEvidenceToResume(t *testing.T) {
-	s := newFakeStore(t)
-	s.play("0:50000=unknown_age 15:950000=900000 15.004:949999=count_fell 30:500000=count_fell 800:948000=unclear_restart 815:948100=100 830:7=7",
-		pointForms["native"])
-	if checkpoint := s.values[scrapedIdentity("a").Key]; NeedsFormat7(checkpoint) {
-		t.Errorf("checkpoint %x needs format 7, want one that the last release reads", checkpoint)
-	}
-}
-
 func TestRules_ResumeAfterAFallWithTheSameStartTime(t *testing.T) {
-	newFormat7Store(t).play("60:500=500 120:20=count_fell 180:30=unclear_restart+10 240:45=15",
+	newFakeStore(t).play("60:500=500 120:20=count_fell 180:30=unclear_restart+10 240:45=15",
 		func(seconds float64, counts ...uint64) Point { return cumulativePoint(0, seconds, counts...) })
 }
 
@@ -158,7 +143,7 @@ func TestRules_NeverCountTheHistoryOfSharedCounters(t *testing.T) {
 	}
 seeds:
 	for seed := range uint64(testenv.Rounds(120, 600)) {
-		random, s := rand.New(rand.NewPCG(seed, 0)), newFormat7Store(t)
+		random, s := rand.New(rand.NewPCG(seed, 0)), newFakeStore(t)
 		form := pointForms[[]string{"native", "classic"}[seed%2]]
 		counters := make([]counter, 2+random.IntN(3))
 		for i, size := range random.Perm(len(counters)) {
@@ -199,7 +184,7 @@ func TestRules_HoldTheTotalOfASenderThatJoinsASmallStream(t *testing.T) {
 		"real burst":   "0:100=unknown_age 15:90100=jump 30:180100=90000+90000",
 	} {
 		for formName, form := range pointForms {
-			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+			t.Run(name+"/"+formName, func(t *testing.T) { newFakeStore(t).play(script, form) })
 		}
 	}
 }
@@ -213,7 +198,7 @@ func TestRules_LearnHigherTrafficInDoubt(t *testing.T) {
 		"other rise":         leftOut + "45:60100=conflict",
 	} {
 		for formName, form := range pointForms {
-			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+			t.Run(name+"/"+formName, func(t *testing.T) { newFakeStore(t).play(script, form) })
 		}
 	}
 }
@@ -224,7 +209,7 @@ func TestRules_WarnOfAJumpUnlessItIsTheFirstRise(t *testing.T) {
 		"0:50000=unknown_age":               outcome.Expected,
 		"0:45000=unknown_age 15:50000=5000": outcome.Loss,
 	} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		s.play(script, pointForms["native"])
 		r := s.apply(scrapedIdentity("a"), scrapedBy(1, 30, 950_000))
 		if got := r.Reason(); got.Code != ReasonJump.Code || got.Effect != want {

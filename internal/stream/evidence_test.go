@@ -18,10 +18,10 @@ func TestEvidence_HasAPinnedEncoding(t *testing.T) {
 		held: heldValues{heldForSibling, 8, 9, 10, &h}, contentHashes: []uint32{11},
 	}
 	checkpoint := Header{Sender: 1, LastMs: 2}.encodeWithBody(e.appendTo(nil), []byte{deltaSegmentsVersion, 2, 1})
-	if got := hex.EncodeToString(checkpoint); got != pinnedEvidence || Check(checkpoint) != nil || !NeedsFormat7(checkpoint) {
+	if got := hex.EncodeToString(checkpoint); got != pinnedEvidence || Check(checkpoint) != nil {
 		t.Errorf("checkpoint = %s, Check = %v, want %s", got, Check(checkpoint), pinnedEvidence)
 	}
-	r := newFormat7Store(t).apply(deltaIdentity(), deltaPoint(0, 60, 7))
+	r := newFakeStore(t).apply(deltaIdentity(), deltaPoint(0, 60, 7))
 	if got, want := r.nextState.evidence.contentHashes[0], uint32(0x44a3aef4); got != want {
 		t.Errorf("content hash = %#x, want %#x", got, want)
 	}
@@ -40,11 +40,10 @@ func TestDelta_CountsOtherContentOnlyWithEvidence(t *testing.T) {
 			t.Errorf("Next(%d values of minute %g) counts %d, want %d", count, minute, got, want)
 		}
 	}
-	f(0, 20, 20)
-	s.storesEvidence = true
+	s.values[deltaIdentity().Key] = fromHex(t, deltaOfFormat6)
 	f(2, 20, 20)
 	f(1, 21, 21)
-	f(0, 30, 0) // this may be the point that was counted before the upgrade
+	f(0, 30, 0) // the checkpoint has no hash of this interval, so this may be a retry
 	f(2, 30, 30)
 	f(1, 30, 30)
 	f(1, 20, 20)
@@ -58,7 +57,7 @@ func TestDelta_CountsOtherContentOnlyWithEvidence(t *testing.T) {
 }
 
 func TestHeld_FirstPointCountsOnceItsSiblingArrives(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	old, added := scrapedIdentity("404"), scrapedIdentity("504")
 	s.send(old, scrapedBy(1, 0, 1), "unknown_age")
 	if r := s.apply(added, scrapedBy(1, 45, 50)); r.Verdict != Baseline || r.Awaits == nil || r.Awaits.Key != old.Key {
@@ -80,7 +79,7 @@ func TestHeld_FirstPointCountsOnceItsSiblingArrives(t *testing.T) {
 
 func TestHeld_RelabelledStreamStaysABaseline(t *testing.T) {
 	for _, otherReplicaContinues := range []bool{false, true} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		old, renamed, steady := scrapedIdentity("old"), scrapedIdentity("new"), scrapedIdentity("other")
 		s.apply(old, scrapedBy(1, 0, 40))
 		s.apply(steady, scrapedBy(1, 0, 0, 9))
@@ -98,7 +97,7 @@ func TestHeld_RelabelledStreamStaysABaseline(t *testing.T) {
 }
 
 func TestHeld_FirstScrapeMayArriveLate(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.play("30:5=unknown_age", pointForms["native"])
 	s.send(scrapedIdentity("old"), scrapedBy(1, 0, 0, 900), "unknown_age")
 	s.play("45:6=1+5 60:6=no_new_values", pointForms["native"])
@@ -108,7 +107,7 @@ func TestHeld_FirstScrapeMayArriveLate(t *testing.T) {
 }
 
 func TestSession_FollowsAProcessThroughRelays(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	via := func(pid, host uint32) Identity {
 		id := identityOf("a", 1, pid, host)
 		id.HostAttribute = host

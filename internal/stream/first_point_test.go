@@ -17,7 +17,7 @@ func TestFirstPoint_IsJudgedByTheRateOfItsSender(t *testing.T) {
 		{"0:9000000=unknown_age 15:9015000=15000", 240_000, "240000"},
 		{"0:9000000=unknown_age 15:9015000=15000", 250_000, "ambiguous"},
 	} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		s.play(c.script, pointForms["native"])
 		s.send(scrapedIdentity("504"), scrapedBy(1, 30, 0, c.burst), c.want)
 	}
@@ -25,7 +25,7 @@ func TestFirstPoint_IsJudgedByTheRateOfItsSender(t *testing.T) {
 
 func TestFirstPoint_OfANewNameCountsSoonAfterARestart(t *testing.T) {
 	for seconds, want := range map[float64]string{600: "50", 700: "ambiguous"} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		s.play("0:900=unknown_age 15:3=3", pointForms["native"])
 
 		otherName := scrapedIdentity("errors")
@@ -35,7 +35,7 @@ func TestFirstPoint_OfANewNameCountsSoonAfterARestart(t *testing.T) {
 }
 
 func TestFirstPoint_IsExpectedOnlyForANewSender(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	f := func(id Identity, p Point, wantCode string, want outcome.Effect) {
 		t.Helper()
 		r := s.apply(id, p)
@@ -53,7 +53,7 @@ func TestFirstPoint_IsExpectedOnlyForANewSender(t *testing.T) {
 }
 
 func TestFirstPoint_SuggestsTheRateOfItsSeries(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.apply(scrapedIdentity("other"), scrapedBy(1, 0, 0, 9))
 	s.play("15:3000=3000 30:23000=20000", pointForms["native"])
 }
@@ -69,7 +69,7 @@ func TestFirstPoint_OfANewNameWarnsOnlyIfItIsLarge(t *testing.T) {
 		{3600, 100, outcome.Expected},
 		{3600, 101, outcome.Suspect},
 	} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		s.play("0:900=unknown_age 15:903=3", pointForms["native"])
 
 		otherName := scrapedIdentity("errors")
@@ -90,7 +90,7 @@ func TestFirstPoint_OfANewNameWarnsOnlyIfItIsLarge(t *testing.T) {
 }
 
 func TestFirstPoint_IsNotExplainedByAPartialFall(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.apply(scrapedIdentity("other"), scrapedBy(1, 0, 0, 9))
 	s.play("15:90000=ambiguous 30:70000=jump", pointForms["native"])
 }

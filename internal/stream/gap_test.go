@@ -92,7 +92,7 @@ func TestSince_AdvancesOnlyToAScrapeWithoutTheSeries(t *testing.T) {
 		{"held new series after an outage", "b@30-900=990 b@3600=990 c@3600=50000 c@3615=90000", 900},
 	} {
 		for name, form := range pointForms {
-			r := newFormat7Store(t).playTarget(running+c.script, form)
+			r := newFakeStore(t).playTarget(running+c.script, form)
 			since := r.Since
 			if r.Confirmed != nil {
 				since = r.Confirmed.Since
@@ -105,7 +105,7 @@ func TestSince_AdvancesOnlyToAScrapeWithoutTheSeries(t *testing.T) {
 }
 
 func TestSince_IgnoresTheScrapesOfAnotherReplica(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.playTarget("b@0=900 a@0=500 b@15=910 a@15=510 b@30-3600=1", pointForms["native"])
 
 	// The first replica may have scraped the series all along, and its shard may lag.
@@ -117,7 +117,7 @@ func TestSince_IgnoresTheScrapesOfAnotherReplica(t *testing.T) {
 func TestSince_PrecedesTheSkippedScrapesOfABacklog(t *testing.T) {
 	// A time of appearance before the series' previous point shows no skipped scrape.
 	for appeared, want := range map[float64]float64{3600: 900, 0: 4080} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		s.playTarget("a@0=500 b@0-900=900 b@3600-4200=990", pointForms["classic"])
 
 		p := pointForms["classic"](4200, 40)
@@ -129,7 +129,7 @@ func TestSince_PrecedesTheSkippedScrapesOfABacklog(t *testing.T) {
 }
 
 func TestSince_OfAFirstPointWithAStartTime(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	for _, c := range []struct {
 		series               string
 		start, seconds, want float64
@@ -203,7 +203,7 @@ func TestSince_PrecedesEveryCountedValue(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 5))
 		name := []string{"native", "classic", "otlp"}[seed%3]
 		shards := scrapeWithOutages(random)
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 
 		oldestValues := make(map[sampleID]float64)
 		check := func(series string, since, pointAt int64) {
@@ -278,7 +278,7 @@ func TestSince_IsNotAdvancedByAPointWhoseValuesWait(t *testing.T) {
 		"classic form first, after a restart": {classic(3600, 40), native(3600, 40)},
 		"other replica, after a restart":      {scrapedBy(2, 3600, 40), scrapedBy(2, 3615, 41), scrapedBy(2, 3630, 42)},
 	} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		r := s.playTarget("a@0=500 a@15=510", native)
 		for _, p := range points {
 			r = s.apply(scrapedIdentity("a"), p)

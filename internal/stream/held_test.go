@@ -22,7 +22,7 @@ func TestHeld_LastStepNeedsItsOwnRecheck(t *testing.T) {
 		{running + "30:0=restart 45:5000300=jump", 45, 0}, // the former counter has returned
 		{"0:50000=unknown_age 15:50100=100 30:0=restart 45:50300=jump", 45, 0},
 	} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		s.play(c.script, pointForms["native"])
 
 		recheck := Point{At: at(c.recheck), Cumulative: true, Replica: 1, Recheck: true}
@@ -36,7 +36,7 @@ func TestHeld_LastStepNeedsItsOwnRecheck(t *testing.T) {
 
 // The extremes of a cumulative point cover its old values too.
 func TestHeld_JumpHasNoExtremesOfEarlierValues(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	var r Result
 	for i, total := range []uint64{100, 90_000, 90_000} {
 		p := Point{At: at(15 * float64(i)), Cumulative: true, Histogram: withBinCounts(total)}
@@ -115,7 +115,7 @@ func TestHeld_FirstPointWaitsOnlyIfAnotherPointCanProveItNew(t *testing.T) {
 		{"classic burst", pointForms["classic"], true, 9000, true},
 		{"conflicting burst", conflicting, true, 9000, false},
 	} {
-		s, id := newFormat7Store(t), scrapedIdentity("new")
+		s, id := newFakeStore(t), scrapedIdentity("new")
 		id.Group = 2
 		if c.isKnownSender {
 			s.apply(scrapedIdentity("old"), c.form(0, 5))
@@ -128,7 +128,7 @@ func TestHeld_FirstPointWaitsOnlyIfAnotherPointCanProveItNew(t *testing.T) {
 }
 
 func TestHeld_ReturnSurvivesTheRecheckOfALeaderThatStepsDown(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.play("0:50000=unknown_age 15:50100=100 30:50=50 45:150=100 60:50400=jump", pointForms["native"])
 
 	recheck, id := Point{At: at(60), Cumulative: true, Replica: 1, Recheck: true}, scrapedIdentity("a")

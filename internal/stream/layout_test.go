@@ -21,7 +21,6 @@ func TestLayout_ChangesNoResult(t *testing.T) {
 	r, id := rand.New(rand.NewPCG(1, 2)), Identity{Sender: &Sender{ID: 1}}
 	for run := range 90 {
 		with, without := newFakeStore(t), newFakeStore(t)
-		with.storesEvidence, without.storesEvidence = true, true
 		var counts [8]float64
 		for step := range 20 {
 			added := r.IntN(2)
@@ -53,30 +52,13 @@ func TestLayout_ChangesNoResult(t *testing.T) {
 			if got.Verdict != want.Verdict || !bytes.Equal(strip(a), b) {
 				t.Fatalf("run %d, point %d: %v and %x, want %v and %x", run, step, got.Verdict, strip(a), want.Verdict, b)
 			}
-			if added > 0 && len(EncodedLayout(a)) != 8*len(p.Explicit.Edges) || EncodedLayout(b) != nil || !NeedsFormat7(a) {
+			if added > 0 && len(EncodedLayout(a)) != 8*len(p.Explicit.Edges) || EncodedLayout(b) != nil {
 				t.Fatalf("EncodedLayout(%x) = %x, want the edges %v", a, EncodedLayout(a), p.Explicit.Edges)
 			}
-			if next, verdict, err := Salvage(nil, nil, a); err != nil || verdict != Counted || NeedsFormat7(next) {
-				t.Fatalf("Salvage(%x) = %x, %v, %v, want a checkpoint that older formats accept", a, next, verdict, err)
+			if next, verdict, err := Salvage(nil, nil, a); err != nil || verdict != Counted || EncodedLayout(next) != nil {
+				t.Fatalf("Salvage(%x) = %x, %v, %v, want a checkpoint without a layout", a, next, verdict, err)
 			}
 		}
-	}
-}
-
-// A layout for each process would exceed the size limit of a mark.
-func TestLayout_IsStoredOncePerCheckpoint(t *testing.T) {
-	store, id, numbers := newFakeStore(t), Identity{Sender: &Sender{ID: 1}}, []float64{1}
-	store.storesEvidence = true
-	for i := range maxLayoutEdges {
-		numbers = append(numbers, float64(i), 0)
-	}
-	for i := range maxStartTimes {
-		p := inBuckets(numbers...).cumulativeAt(float64(i))
-		p.Start = at(float64(i - 50))
-		store.apply(id, p)
-	}
-	if size := len(store.values[id.Key]); size > 4<<10 {
-		t.Errorf("the checkpoint of %d processes has %d bytes, want at most 4 KiB", maxStartTimes, size)
 	}
 }
 

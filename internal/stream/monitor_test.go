@@ -31,7 +31,7 @@ func (s *monitoredStore) list(reason outcome.Reason) {
 }
 
 func TestMonitor_ReportsOnlyTheFirstOfRegularBatches(t *testing.T) {
-	s := monitoredStore{fakeStore: newFormat7Store(t)}
+	s := monitoredStore{fakeStore: newFakeStore(t)}
 	var seconds float64
 	var total uint64
 	f := func(batch uint64, want ...string) {
@@ -81,7 +81,7 @@ func TestMonitor_DoesNotReportASeriesThatIsDroppedWhenIdle(t *testing.T) {
 					continue
 				}
 
-				s := monitoredStore{fakeStore: newFormat7Store(t)}
+				s := monitoredStore{fakeStore: newFakeStore(t)}
 				s.playRuns(c.run, form, hasEndMarkers, 1)
 				if got := slices.Contains(s.problems, ReasonKeepsRestarting.Code); got != c.want {
 					t.Errorf("%s, %s, end markers %t: the problems are %v, want keeps_restarting: %t",
@@ -90,7 +90,7 @@ func TestMonitor_DoesNotReportASeriesThatIsDroppedWhenIdle(t *testing.T) {
 			}
 		}
 
-		s := monitoredStore{fakeStore: newFormat7Store(t)}
+		s := monitoredStore{fakeStore: newFakeStore(t)}
 		s.playRuns(c.run, pointForms["native"], true, 2)
 		if got := slices.Contains(s.problems, ReasonKeepsRestarting.Code); got != c.want {
 			t.Errorf("%s, two replicas: the problems are %v, want keeps_restarting: %t", c.name, s.problems, c.want)
@@ -145,7 +145,7 @@ func TestMonitor_ReportsRestartsWithStartTimesOnlyIfValuesMayRepeat(t *testing.T
 		{name: "dropped when idle, and totals grow", hasInstanceID: true, pause: 56, growth: 10, isDropped: true},
 		{name: "jobs without an instance ID", pause: 56, growth: 10},
 	} {
-		s := monitoredStore{fakeStore: newFormat7Store(t)}
+		s := monitoredStore{fakeStore: newFakeStore(t)}
 		for run := range 6 {
 			id := identityOf(string(rune('a'+run)), 1)
 			id.LegacyKey, id.Group = Key{1}, uint32(1+run)
@@ -184,7 +184,7 @@ func TestMonitor_KnowsWhichPointsHaveArrived(t *testing.T) {
 }
 
 func TestMonitor_ReportsOnlyTheSecondChangeOfASum(t *testing.T) {
-	s := monitoredStore{fakeStore: newFormat7Store(t)}
+	s := monitoredStore{fakeStore: newFakeStore(t)}
 	for i, c := range []struct {
 		sum  float64
 		want []string
@@ -199,7 +199,7 @@ func TestMonitor_ReportsOnlyTheSecondChangeOfASum(t *testing.T) {
 }
 
 func TestMonitor_ReportsOnlyTheSecondReplacedRun(t *testing.T) {
-	s := monitoredStore{fakeStore: newFormat7Store(t)}
+	s := monitoredStore{fakeStore: newFakeStore(t)}
 	for run, want := range [][]string{nil, nil, {ReasonReplaced.Code}} {
 		// Each run has a value that the one before lacked.
 		s.observe(scrapedIdentity("a"), scrapedBy(1, float64(900*run), uint64(500-run), uint64(run)))

@@ -80,34 +80,38 @@ var (
 type leader struct {
 	*fakeStore
 	monitor Monitor
-	// format1Requests is the number of further requests that precede the upgrade from cluster format 1.
-	format1Requests int
+
+	// After oldRequests requests, makeOld rewrites the store as an old cluster format would have left it.
+	oldRequests int
+	makeOld     func(ids []Identity)
+	ids         []Identity // of all requests so far
 
 	counted  *sketch.Sketch
 	verdicts []Verdict
 }
 
-// The properties run at these cluster formats. Format 6 is the last one without evidence.
+// A property may begin with checkpoints of an old cluster format. Format 6 is the last one without evidence.
 const (
-	format1     = "format 1"
+	current     = "current format"
 	fromFormat1 = "upgrade from format 1"
-	format6     = "format 6"
-	format7     = "format 7"
+	fromFormat6 = "upgrade from format 6"
 )
 
-// checkAtFormats checks a property with a new leader at each of the cluster formats.
+// checkAtFormats checks a property with a new leader for each of the beginnings.
 func checkAtFormats(t *testing.T, property func(*rapid.T, *leader), formats ...string) {
 	for _, format := range formats {
 		t.Run(format, rapid.MakeCheck(func(t *rapid.T) {
 			l := &leader{fakeStore: newFakeStore(t), counted: sketch.New(sketch.MaxPrecision)}
 			l.hasArrived = l.monitor.HasArrived
-			l.storesEvidence = format != format6
 
 			switch format {
-			case format1:
-				l.format1Requests = math.MaxInt
 			case fromFormat1:
-				l.format1Requests = rapid.IntRange(1, 8).Draw(t, "requests before the upgrade")
+				l.makeOld = l.rewriteInFormat1
+			case fromFormat6:
+				l.makeOld = l.rewriteInFormat6
+			}
+			if l.makeOld != nil {
+				l.oldRequests = rapid.IntRange(1, 8).Draw(t, "requests before the upgrade")
 			}
 			property(t, l)
 		}))
@@ -116,11 +120,10 @@ func checkAtFormats(t *testing.T, property func(*rapid.T, *leader), formats ...s
 
 // ingest commits one request with points of one stream.
 func (l *leader) ingest(id Identity, points ...Point) {
-	if l.format1Requests > 0 {
-		l.format1Requests--
-		l.ingestAtFormat1(id, points)
-		return
+	if l.makeOld != nil && len(l.ids) == l.oldRequests {
+		l.makeOld(l.ids)
 	}
+	l.ids = append(l.ids, id)
 
 	for i := range points {
 		l.monitor.RecordArrival(&id, &points[i])
@@ -147,17 +150,6 @@ func (l *leader) ingest(id Identity, points ...Point) {
 	}
 }
 
-func (l *leader) ingestAtFormat1(id Identity, points []Point) {
-	for _, p := range points {
-		adds, next, verdict, err := Next(l.values[id.LegacyKey], p, noon)
-		if err != nil {
-			l.t.Fatalf("%+v: %v", p, err)
-		}
-		l.values[id.LegacyKey] = next
-		l.record(verdict, adds)
-	}
-}
-
 func (l *leader) record(verdict Verdict, adds *sketch.Sketch) {
 	l.verdicts = append(l.verdicts, verdict)
 	if adds != nil {
@@ -165,8 +157,7 @@ func (l *leader) record(verdict Verdict, adds *sketch.Sketch) {
 	}
 }
 
-// otlpIdentity returns the identity of an OTLP point. From cluster format 2 on, a cumulative stream
-// has other hashes for each start time.
+// otlpIdentity returns the identity of an OTLP point. A cumulative stream has other hashes for each start time.
 func otlpIdentity(p Point) Identity {
 	if !p.Cumulative {
 		return deltaIdentity()
@@ -234,7 +225,7 @@ func TestDelta_AnySplitInAnyOrderGivesTheSum(t *testing.T) {
 			coarsest = min(coarsest, scale)
 		}
 		checkEqualsValues(t, l.deliverAll(t, points), all, coarsest)
-	}, format1, fromFormat1, format6, format7)
+	}, current, fromFormat1, fromFormat6)
 }
 
 // Jobs that share an identity have overlapping intervals, or equal intervals with other content. While
@@ -254,7 +245,7 @@ func TestDelta_AnyFewOverlappingJobsCountOnce(t *testing.T) {
 		if got := l.countsByBin(len(points)); slices.Min(got) != 1 || slices.Max(got) != 1 {
 			t.Errorf("the points are counted %v times, want once each", got)
 		}
-	}, format7)
+	}, current)
 }
 
 // With more jobs, a point may be mistaken for a retry, as docs/counts.md states.
@@ -272,7 +263,7 @@ func TestDelta_AnyIntervalsCountAtMostOnce(t *testing.T) {
 		if got := l.countsByBin(len(points)); slices.Max(got) != 1 {
 			t.Errorf("the points are counted %v times, want some once, and none twice", got)
 		}
-	}, format1, fromFormat1, format6, format7)
+	}, current, fromFormat1, fromFormat6)
 }
 
 // Processes that share an identity, in sequence or concurrently, repeat all their values in every
@@ -296,7 +287,7 @@ func TestCumulative_AnyPointsInAnyOrderGiveTheSum(t *testing.T) {
 			all = append(all, own...)
 		}
 		checkEqualsValues(t, l.deliverAll(t, points), all, coarsest)
-	}, format1, fromFormat1, format6, format7)
+	}, current, fromFormat1, fromFormat6)
 }
 
 // modelSender is a process that is scraped, or exports by OTLP, every 15 s from time 0 on.
@@ -335,8 +326,8 @@ func TestFirstPoint_AnyNewSeriesCountsButNoOldValues(t *testing.T) {
 		sender := modelSenders.Draw(t, "sender")
 
 		// A new series is a baseline if it contains one that has stopped. So series share a bin only if
-		// none is relabelled, and only if the checkpoint can hold a first point until the others arrive.
-		sharesBin := l.storesEvidence && rapid.Bool().Draw(t, "shares a bin")
+		// none is relabelled.
+		sharesBin := rapid.Bool().Draw(t, "shares a bin")
 		all := make([]*series, rapid.IntRange(1, 5).Draw(t, "series"))
 		for i := range all {
 			s := &series{relabelledAt: never}
@@ -375,7 +366,7 @@ func TestFirstPoint_AnyNewSeriesCountsButNoOldValues(t *testing.T) {
 		if got := l.countsByBin(len(want)); !slices.Equal(got, want) {
 			t.Errorf("the bins have %v values, want %v", got, want)
 		}
-	}, format6, format7)
+	}, current)
 }
 
 // A stream is evicted at any time, and its sender repeats any earlier points. A cumulative stream then
@@ -420,5 +411,5 @@ func TestFirstPoint_AnyEvictionCountsNothingTwice(t *testing.T) {
 		if got := l.countsByBin(len(want)); !slices.Equal(got, want) {
 			t.Errorf("the points are counted %v times, want %v", got, want)
 		}
-	}, format6, format7)
+	}, current, fromFormat6)
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"time"
 
 	"pgregory.net/rapid"
 
@@ -14,7 +13,7 @@ import (
 // valueLedger tracks each individual value that one cluster has counted for a stream, to detect
 // double counting.
 type valueLedger struct {
-	checkpoint    []byte
+	checkpoints   map[int64][]byte // by the start time in the stream's key, or 0
 	countedValues map[string]bool
 	countedTwice  string
 	entries       []loggedWrite
@@ -23,8 +22,13 @@ type valueLedger struct {
 // loggedWrite is one log entry of a stream: the checkpoint before and after, and the values
 // counted.
 type loggedWrite struct {
+	key      int64
 	from, to []byte
 	values   []string
+}
+
+func newValueLedger() *valueLedger {
+	return &valueLedger{checkpoints: make(map[int64][]byte), countedValues: make(map[string]bool)}
 }
 
 func (l *valueLedger) recordCounted(values []string) {
@@ -39,19 +43,28 @@ func (l *valueLedger) recordCounted(values []string) {
 // send applies a point of a process that has recorded total values so far.
 func (l *valueLedger) send(t *rapid.T, p Point, process int, total uint64) {
 	t.Helper()
-	adds, next, _, err := Next(l.checkpoint, p, time.Unix(0, p.At))
-	if err != nil {
-		t.Fatal(err)
+	var key int64
+	if p.Cumulative {
+		key = p.Start
 	}
-	if adds != nil {
+	s, id := newFakeStore(t), scrapedIdentity("a")
+	id.Group = 0
+	from := l.checkpoints[key]
+	s.values[id.Key] = from
+
+	r := s.apply(id, p)
+	if r.Invalid != nil || r.Confirmed != nil {
+		t.Fatalf("Next(%+v) = %s, %v, want a valid point that confirms no held values", p, describeResult(r), r.Invalid)
+	}
+	l.checkpoints[key] = s.values[id.Key]
+	if r.NewValues != nil {
 		var values []string
-		for n := total - adds.Count(); n < total; n++ {
+		for n := total - r.NewValues.Count(); n < total; n++ {
 			values = append(values, fmt.Sprintf("%d of process %d", n, process))
 		}
 		l.recordCounted(values)
-		l.entries = append(l.entries, loggedWrite{l.checkpoint, next, values})
+		l.entries = append(l.entries, loggedWrite{key, from, l.checkpoints[key], values})
 	}
-	l.checkpoint = next
 }
 
 // The cluster is restored to an older state, and the senders continue. After salvage, each value of
@@ -61,7 +74,7 @@ func TestSalvage_CountsOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		kind := rapid.SampledFrom([]string{"delta", "cumulative", "scraped"}).Draw(t, "kind")
 		explicit := rapid.Bool().Draw(t, "explicit")
-		old, now := &valueLedger{countedValues: make(map[string]bool)}, &valueLedger{countedValues: make(map[string]bool)}
+		old, now := newValueLedger(), newValueLedger()
 		process, total, reported := 0, uint64(0), uint64(0)
 		clock := -7000.0
 		start, last := clock, clock
@@ -105,7 +118,7 @@ func TestSalvage_CountsOnce(t *testing.T) {
 		}
 		conflicting := make(map[string]bool)
 		for _, e := range old.entries {
-			next, verdict, err := Salvage(now.checkpoint, e.from, e.to)
+			next, verdict, err := Salvage(now.checkpoints[e.key], e.from, e.to)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -117,7 +130,7 @@ func TestSalvage_CountsOnce(t *testing.T) {
 					conflicting[v] = true
 				}
 			}
-			now.checkpoint = next
+			now.checkpoints[e.key] = next
 		}
 		for range steps.Draw(t, "later") {
 			step(now)
@@ -133,6 +146,19 @@ func TestSalvage_CountsOnce(t *testing.T) {
 	})
 }
 
+// wantSalvage checks the verdict of Salvage, and that a write counts only once. It returns the next checkpoint.
+func wantSalvage(t *testing.T, name string, checkpoint, from, to []byte, want Verdict) []byte {
+	t.Helper()
+	next, got, err := Salvage(checkpoint, from, to)
+	if got != want || err != nil {
+		t.Errorf("%s: %s, %v, want %s", name, got, err, want)
+	}
+	if _, again, err := Salvage(next, from, to); got == Counted && (again != Repeated && again != Late || err != nil) {
+		t.Errorf("%s: %s when it is salvaged again, %v", name, again, err)
+	}
+	return next
+}
+
 // The typical cases of salvage, in which a stopped member has writes that the cluster lacks.
 func TestSalvage_Verdicts(t *testing.T) {
 	delta := func(start, end float64) Point {
@@ -141,26 +167,10 @@ func TestSalvage_Verdicts(t *testing.T) {
 	cumulative := func(start, end float64, n uint64) Point {
 		return Point{Start: at(start), At: at(end), Cumulative: true, Histogram: withBinCounts(n)}
 	}
-	after := func(points ...Point) []byte {
-		var checkpoint []byte
-		for _, p := range points {
-			_, next, _, err := Next(checkpoint, p, noon)
-			if err != nil {
-				t.Fatal(err)
-			}
-			checkpoint = next
-		}
-		return checkpoint
-	}
+	after := func(points ...Point) []byte { return checkpointAfter(t, points...) }
 	f := func(name string, checkpoint, from, to []byte, want Verdict) {
 		t.Helper()
-		next, got, err := Salvage(checkpoint, from, to)
-		if got != want || err != nil {
-			t.Errorf("%s: %s, %v, want %s", name, got, err, want)
-		}
-		if _, again, err := Salvage(next, from, to); got == Counted && (again != Repeated && again != Late || err != nil) {
-			t.Errorf("%s: %s when it is salvaged again, %v", name, again, err)
-		}
+		wantSalvage(t, name, checkpoint, from, to, want)
 	}
 	f("delta, and nothing since", after(delta(0, 10)), after(delta(0, 10)), after(delta(0, 20)), Counted)
 	f("delta, and the sender went on", after(delta(0, 10), delta(20, 30)), after(delta(0, 10)), after(delta(0, 20)), Counted)
@@ -170,12 +180,9 @@ func TestSalvage_Verdicts(t *testing.T) {
 
 	first := cumulative(-60, 0, 1)
 	f("a process that ended", after(first), after(first), after(first, cumulative(-60, 10, 3)), Counted)
-	f("a process that ended, and another one", after(first, cumulative(15, 20, 1)), after(first), after(first, cumulative(-60, 10, 3)), Counted)
 	f("a process that went on", after(first, cumulative(-60, 20, 4)), after(first), after(first, cumulative(-60, 10, 3)), Late)
 	f("a process that began meanwhile and ended", nil, nil, after(first), Counted)
 	f("a process that began meanwhile and went on", after(cumulative(-6000, 20, 4)), nil, after(cumulative(-6000, -5990, 3), cumulative(-6000, 0, 4)), Conflict)
-	f("a process that may be forgotten", after(cumulative(-6000, 0, 1)), nil, after(cumulative(-6010, -5000, 1)), Conflict)
-	f("a process that may be forgotten with a part", after(cumulative(-60, 0, 1)), after(cumulative(-6000, -2000, 1)), after(cumulative(-6000, -2000, 1), cumulative(-6000, -1000, 3)), Conflict)
 	unknown := func(end float64, n uint64) Point {
 		return Point{At: at(end), Cumulative: true, Histogram: withBinCounts(n)}
 	}

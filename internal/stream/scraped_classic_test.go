@@ -186,8 +186,8 @@ func TestScraped_ExtendedEncoding(t *testing.T) {
 	if got, want := hex.EncodeToString(body), "320904"+"0000000000000001"+"00030a"+"0b000000"; got != want {
 		t.Errorf("encode = %s, want %s", got, want)
 	}
-	if err := Check(body); err != nil || !NeedsFormat3(body) {
-		t.Errorf("Check = %v, Layered = %t, want nil and true", err, NeedsFormat3(body))
+	if err := Check(body); err != nil {
+		t.Errorf("Check = %v, want nil", err)
 	}
 	body[12], body[13] = 0, 0
 	if Check(body) == nil {

@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"bytes"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -87,21 +86,16 @@ func TestScraped_AnyReplicasGiveTheSum(t *testing.T) {
 		if got := l.counted.Count(); got != increase {
 			t.Fatalf("%d values counted, there were %d", got, increase)
 		}
-	}, format1, fromFormat1, format6, format7)
+	}, current, fromFormat1, fromFormat6)
 }
 
 func TestScraped_RejectsInvalidPoints(t *testing.T) {
-	_, other, _, err := Next(nil, Point{At: at(0), Cumulative: true, Histogram: withBinCounts(1)}, noon)
-	if err != nil {
-		t.Fatal(err)
-	}
+	other := checkpointAfter(t, Point{At: at(0), Cumulative: true, Histogram: withBinCounts(1)})
 	f := func(name string, checkpoint []byte, change func(*Point)) {
 		t.Helper()
 		p := scrapedBy(a, 0, 1)
 		change(&p)
-		if adds, next, _, err := Next(checkpoint, p, noon); err == nil || adds != nil || !bytes.Equal(next, checkpoint) {
-			t.Errorf("%s: %v, %v", name, adds, err)
-		}
+		wantRejected(t, name, checkpoint, p)
 	}
 	f("a later start", nil, func(p *Point) { p.Start = at(1) })
 	f("a delta point", nil, func(p *Point) { p.Cumulative = false })

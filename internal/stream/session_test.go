@@ -17,15 +17,15 @@ type fakeStore struct {
 	t           rapid.TB
 	values      map[Key][]byte
 	forgottenMs int64
+	now         time.Time
 
-	storesEvidence bool
-	hasArrived     func(Sibling) bool
-	downSince      func(Source, int64) int64
-	scrapes        map[Source]ScrapeTimes // the leader's memory
+	hasArrived func(Sibling) bool
+	downSince  func(Source, int64) int64
+	scrapes    map[Source]ScrapeTimes // the leader's memory
 }
 
 func newFakeStore(t rapid.TB) *fakeStore {
-	return &fakeStore{t: t, values: make(map[Key][]byte), scrapes: make(map[Source]ScrapeTimes)}
+	return &fakeStore{t: t, values: make(map[Key][]byte), now: noon.Add(24 * time.Hour), scrapes: make(map[Source]ScrapeTimes)}
 }
 
 func (s *fakeStore) Read(keys []Key) (values [][]byte, _ error) {
@@ -55,8 +55,9 @@ func (s *fakeStore) StreamFamily(family uint64, _ int) ([]Ref, int) {
 func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
 
 func (s *fakeStore) session() *Session {
-	session := NewSession(s, noon.Add(24*time.Hour), nil)
-	session.StoresEvidence, session.HasArrived = s.storesEvidence, s.hasArrived
+	session := NewSession(s, s.now, nil)
+	session.StoresEvidence = true
+	session.HasArrived = s.hasArrived
 	session.DownSince = s.downSince
 	session.ScrapedUntil = func(source Source, t int64) int64 { return s.scrapes[source].ScrapedUntil(t) }
 	return session
@@ -243,33 +244,6 @@ func TestSession_FollowsAddedAndRemovedAttributes(t *testing.T) {
 	}
 }
 
-func TestSession_ContinuesCheckpointsOfFormat1(t *testing.T) {
-	s := newFakeStore(t)
-	legacy := func(id Identity, p Point) {
-		t.Helper()
-		var err error
-		if _, s.values[id.LegacyKey], _, err = Next(s.values[id.LegacyKey], p, time.Unix(0, p.At)); err != nil {
-			t.Fatal(err)
-		}
-	}
-	first, second, deltas, scraped := identityOf("a", 1), identityOf("a", 1), deltaIdentity(), scrapedIdentity("s")
-	second.Key[15], second.Family = 1, 7
-	legacy(first, cumulativePoint(0, 20, 5))
-	legacy(second, cumulativePoint(10, 20, 50))
-	legacy(deltas, deltaPoint(0, 20, 4))
-	legacy(scraped, scrapedBy(1, 20, 4))
-
-	s.send(first, cumulativePoint(0, 20, 5), "repeated")
-	s.send(first, cumulativePoint(0, 30, 7), "2")
-	s.send(second, cumulativePoint(10, 30, 53), "3")
-	s.send(deltas, deltaPoint(0, 20, 4), "repeated")
-	s.send(deltas, deltaPoint(20, 30, 1), "1")
-	s.send(scraped, scrapedBy(1, 35, 6), "2")
-	if s.values[first.LegacyKey] != nil || s.values[deltas.LegacyKey] != nil {
-		t.Error("a checkpoint of format 1 is left")
-	}
-}
-
 func TestSession_SeparatesOverlappingDeltaJobs(t *testing.T) {
 	s := newFakeStore(t)
 	id := deltaIdentity()
@@ -284,8 +258,8 @@ func TestSession_SeparatesOverlappingDeltaJobs(t *testing.T) {
 		s.send(id, deltaPoint(30*i, 30*i+30, 1), "1")
 	}
 	s.send(id, deltaPoint(60, 90, 1), "repeated")
-	if n := len(s.values[id.Key]); n > 100 {
-		t.Errorf("the checkpoint has %d bytes, want at most 100", n)
+	if n, limit := len(s.values[id.Key]), 100+4*numUnmergedPoints; n > limit {
+		t.Errorf("the checkpoint has %d bytes, want at most %d", n, limit)
 	}
 }
 

@@ -13,9 +13,8 @@ import (
 
 // These flags vary an input of FuzzNext.
 const (
-	fuzzScraped = 1 << iota // ignored if the checkpoint shows the kind of the stream
-	fuzzNoEvidence
-	fuzzKnownSender // the sender has another series of the metric name
+	fuzzScraped     = 1 << iota // ignored if the checkpoint shows the kind of the stream
+	fuzzKnownSender             // the sender has another series of the metric name
 )
 
 // sessionCheckpoints returns checkpoints with a header, and with each part of the evidence.
@@ -23,14 +22,13 @@ func sessionCheckpoints(f *testing.F) (checkpoints []string) {
 	const running = "0:50000=unknown_age 15:50100=100 "
 	for _, script := range []string{"0:5=unknown_age", running + "30:90000=jump", running + "30:20000=jump", running + "30:60=60"} {
 		s := newFakeStore(f)
-		s.storesEvidence = true
 		s.play(script, pointForms["native"])
 		checkpoints = append(checkpoints, hex.EncodeToString(s.values[scrapedIdentity("a").Key]))
 	}
 	return append(checkpoints, pinnedCheckpoint, pinnedEvidence)
 }
 
-// FuzzNext passes arbitrary checkpoints and points to Stream.Next, and to the Next of cluster format 1.
+// FuzzNext passes arbitrary checkpoints and points to Stream.Next.
 // It checks that each checkpoint has exactly one encoding, and that a counted point is never counted again.
 func FuzzNext(f *testing.F) {
 	for i, checkpoint := range slices.Concat([]string{
@@ -38,6 +36,7 @@ func FuzzNext(f *testing.F) {
 		"11e807640a01", "21e80764002dbff800000000000003010001030305ac020005010100000b000000", "2100dc0bdd0b0b0000010004e807f403f5030b0000010001",
 		"31f8109c05000000000000000b000b0000010005", "31f8e88ee16f9cdd8ee16f000000000000000c010b0000010004",
 		"320904000000000000000100030a0b000000",
+		twoProcessesOfFormat1, deltaOfFormat6, scrapedOfFormat6, explicitOfFormat6, classicOfFormat6,
 	}, layeredCheckpoints, sessionCheckpoints(f)) {
 		b, err := hex.DecodeString(checkpoint)
 		if err == nil && i > 1 {
@@ -46,7 +45,7 @@ func FuzzNext(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		for _, flags := range []uint8{0, fuzzNoEvidence, fuzzScraped | fuzzKnownSender} {
+		for _, flags := range []uint8{0, fuzzScraped | fuzzKnownSender} {
 			f.Add(b, int64(1000), int64(1200), true, 2, uint64(3), int32(-2), []byte{5, 255, 0, 1}, -1.5, 3.0, false, 0.0, math.NaN(), flags)
 			f.Add(b, int64(0), int64(30_000_010_000), true, 0, uint64(0), int32(0), []byte{3}, 1.5, 1.5, false, 1.25, 4.5, flags)
 			f.Add(b, int64(0), int64(1105), false, 20, uint64(0), int32(5654254), []byte{1}, 42.0, 42.0, false, 0.0, 42.0, flags)
@@ -94,7 +93,6 @@ func FuzzNext(f *testing.F) {
 		}
 
 		checkSessionCountsOnce(t, withoutExpiredProcesses(checkpoint), p, total, flags)
-		checkFormat1CountsOnce(t, checkpoint, p, total)
 	})
 }
 
@@ -115,7 +113,6 @@ func checkSessionCountsOnce(t *testing.T, checkpoint []byte, p Point, total uint
 	}
 
 	s, id := newFakeStore(t), scrapedIdentity("a")
-	s.storesEvidence = flags&fuzzNoEvidence == 0
 	if !p.Cumulative {
 		id.Group = 0
 	}
@@ -159,25 +156,4 @@ func hasImpossibleTime(checkpoint []byte) bool {
 		return true
 	}
 	return len(body) > 0 && ceilMs(lastPointTime(body)) > maxTimestampMs
-}
-
-// checkFormat1CountsOnce is checkSessionCountsOnce for the rules of cluster format 1.
-func checkFormat1CountsOnce(t *testing.T, checkpoint []byte, p Point, total uint64) {
-	adds, next, verdict, err := Next(checkpoint, p, noon)
-	if err != nil {
-		if adds != nil || !bytes.Equal(next, checkpoint) {
-			t.Errorf("%v, but also %v and %x", err, adds, next)
-		}
-		return
-	}
-	if err := Check(next); len(next) > 0 && err != nil {
-		t.Errorf("%x: %v", next, err)
-	}
-	if (verdict == Counted) != (adds != nil) || adds != nil && (adds.Count() == 0 || adds.Count() > total) {
-		t.Errorf("%s %v of %d values", verdict, adds, total)
-	}
-	again, same, twice, err := Next(next, p, noon)
-	if err != nil || again != nil || !bytes.Equal(same, next) {
-		t.Errorf("%s, and then %s %v, %x after %x, %v", verdict, twice, again, same, next, err)
-	}
 }

@@ -26,32 +26,81 @@ func withBinCounts(counts ...uint64) sketch.Exponential {
 	return h
 }
 
-// testStream applies points to one stream with Next, and keeps its checkpoint.
+// testStream applies points to one stream, each in a Session of its own at noon.
 type testStream struct {
 	t          testing.TB
 	checkpoint []byte
 }
 
+// apply applies a point, and keeps the next checkpoint. The sender has no other streams.
+func (m *testStream) apply(p Point) (Result, error) {
+	m.t.Helper()
+	s, id := newFakeStore(m.t), scrapedIdentity("a")
+	s.now = noon
+	s.values[id.Key] = m.checkpoint
+	if !p.Cumulative {
+		id.Group = 0
+	}
+
+	before := bytes.Clone(m.checkpoint)
+	results, err := s.applyRequest(id, p)
+	if !bytes.Equal(before, m.checkpoint) {
+		m.t.Errorf("%+v: the Session modified the checkpoint that it was given", p)
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	m.checkpoint = s.values[id.Key]
+	return results[0], results[0].Invalid
+}
+
 // send applies a point, and checks its verdict and the number of values added.
 func (m *testStream) send(p Point, want Verdict, count uint64) *sketch.Sketch {
 	m.t.Helper()
-	before := bytes.Clone(m.checkpoint)
-	adds, next, verdict, err := Next(m.checkpoint, p, noon)
+	r, err := m.apply(p)
 	if err != nil {
 		m.t.Fatalf("%+v: %v", p, err)
 	}
-	if !bytes.Equal(before, m.checkpoint) {
-		m.t.Errorf("%+v: Next modified the checkpoint that it was given", p)
+	if got := countedValues(r); r.Verdict != want || got != count || (r.NewValues != nil) != (r.Verdict == Counted) {
+		m.t.Errorf("(%d, %d] of %v: %s, %d values, want %s, %d", (p.Start-at(0))/1e9, (p.At-at(0))/1e9, p.Histogram, r.Verdict, got, want, count)
 	}
-	m.checkpoint = next
-	got := uint64(0)
-	if adds != nil {
-		got = adds.Count()
+	return r.NewValues
+}
+
+// body returns the checkpoint without its header and evidence.
+func (m *testStream) body() []byte {
+	_, body := Split(m.checkpoint)
+	return body
+}
+
+// checkpointAfter returns the checkpoint of a stream that has received the points.
+func checkpointAfter(t testing.TB, points ...Point) []byte {
+	t.Helper()
+	m := testStream{t: t}
+	for _, p := range points {
+		if _, err := m.apply(p); err != nil {
+			t.Fatalf("%+v: %v", p, err)
+		}
 	}
-	if verdict != want || got != count || (adds != nil) != (verdict == Counted) {
-		m.t.Errorf("(%d, %d] of %v: %s, %d values, want %s, %d", (p.Start-at(0))/1e9, (p.At-at(0))/1e9, p.Histogram, verdict, got, want, count)
+	return m.checkpoint
+}
+
+// wantRejected checks that a point is an error, counts nothing, and leaves the checkpoint alone.
+func wantRejected(t *testing.T, name string, checkpoint []byte, p Point) {
+	t.Helper()
+	m := testStream{t, checkpoint}
+	if r, err := m.apply(p); err == nil || countedValues(r) != 0 || !bytes.Equal(m.checkpoint, checkpoint) {
+		t.Errorf("%s: Next = %d values, %v, and leaves %x; want an error and %x", name, countedValues(r), err, m.checkpoint, checkpoint)
 	}
-	return adds
+}
+
+func fromHex(t testing.TB, text string) []byte {
+	t.Helper()
+	b, err := hex.DecodeString(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return b
 }
 
 func TestDelta_EachIntervalCountsOnce(t *testing.T) {
@@ -65,13 +114,17 @@ func TestDelta_EachIntervalCountsOnce(t *testing.T) {
 	f(20, 30, Counted, 2)
 	f(10, 20, Counted, 2) // arrives after a later point
 	f(10, 20, Repeated, 0)
-	f(25, 35, Conflict, 0)
-	f(-5, 5, Conflict, 0)
-	f(-5, 40, Conflict, 0)
+	f(20, 35, Conflict, 0)
+	f(25, 35, Concurrent, 0)
+	f(-5, 5, Concurrent, 0)
+	f(-5, 40, Concurrent, 0)
 	f(30, 40, Counted, 2)
 	f(-10, 0, Counted, 2)
-	if len(m.checkpoint) > 20 {
-		t.Errorf("%d bytes for time without gaps", len(m.checkpoint))
+	for start := 40.0; start < 500; start += 10 {
+		f(start, start+10, Counted, 2)
+	}
+	if n := len(m.body()); n > 20+6*numUnmergedPoints {
+		t.Errorf("%d bytes for time without gaps", n)
 	}
 }
 
@@ -95,8 +148,8 @@ func TestDelta_MergesOldestIntervalsAtTheLimit(t *testing.T) {
 	for i := range 10 * maxIntervals {
 		m.send(p(i), Counted, 1)
 	}
-	if len(m.checkpoint) > 13*maxIntervals {
-		t.Errorf("%d bytes for %d intervals", len(m.checkpoint), maxIntervals)
+	if n := len(m.body()); n > 13*maxIntervals {
+		t.Errorf("%d bytes for %d intervals", n, maxIntervals)
 	}
 	m.send(p(10*maxIntervals-1), Repeated, 0)
 	m.send(p(9*maxIntervals+1), Repeated, 0)
@@ -108,10 +161,10 @@ func TestDelta_MergesOldestIntervalsAtTheLimit(t *testing.T) {
 }
 
 func TestCumulative_CountsTheIncrease(t *testing.T) {
-	m := testStream{t: t}
+	byStart := map[float64]*testStream{-60: {t: t}, 40: {t: t}}
 	f := func(start, end float64, counts []uint64, want Verdict, count uint64) {
 		t.Helper()
-		m.send(Point{Start: at(start), At: at(end), Cumulative: true, Histogram: withBinCounts(counts...)}, want, count)
+		byStart[start].send(Point{Start: at(start), At: at(end), Cumulative: true, Histogram: withBinCounts(counts...)}, want, count)
 	}
 	f(-60, 0, []uint64{1, 2}, Counted, 3)
 	f(-60, 0, []uint64{1, 2}, Repeated, 0)
@@ -134,25 +187,9 @@ func TestCumulative_FirstPointOfAnOldStreamIsTheBaseline(t *testing.T) {
 		m.send(Point{Start: start, At: at(0), Cumulative: true, Histogram: withBinCounts(5)}, verdict, count)
 		m.send(Point{Start: start, At: at(1), Cumulative: true, Histogram: withBinCounts(7)}, Counted, 2)
 	}
-	f(at(-599), Counted, 5)
-	f(at(-600), Baseline, 0)
+	f(at(-600), Counted, 5)
+	f(at(-601), Baseline, 0)
 	f(0, Baseline, 0)
-}
-
-// A process in a crash loop fills the checkpoint. Points are rejected until the old start times
-// expire.
-func TestCumulative_CountsAgainAfterTooManyRuns(t *testing.T) {
-	m := testStream{t: t}
-	f := func(start float64, want Verdict, count uint64) {
-		t.Helper()
-		m.send(Point{Start: at(start), At: at(start + 1), Cumulative: true, Histogram: withBinCounts(1)}, want, count)
-	}
-	f(-3600, Baseline, 0)
-	for i := range maxStartTimes - 1 {
-		f(-3595+5*float64(i), Counted, 1)
-	}
-	f(-3400, Conflict, 0)
-	f(-10, Counted, 1)
 }
 
 func TestCumulative_DecreaseWithoutStartIsARestart(t *testing.T) {
@@ -189,36 +226,26 @@ func TestCumulative_ExtremesDescribeTheDifference(t *testing.T) {
 }
 
 // Clusters store these bytes, so any change needs a new version byte.
-func TestCheckpoint_Format1BytesArePinned(t *testing.T) {
+func TestCheckpoint_BodiesArePinned(t *testing.T) {
 	f := func(want string, points ...Point) {
 		t.Helper()
-		var checkpoint []byte
-		for _, p := range points {
-			_, next, _, err := Next(checkpoint, p, time.Unix(0, 2000))
-			if err != nil {
-				t.Fatal(err)
-			}
-			checkpoint = next
-		}
-		if got := hex.EncodeToString(checkpoint); got != want {
+		_, body := Split(checkpointAfter(t, points...))
+		if got := hex.EncodeToString(body); got != want {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}
-	f("11"+"e807"+"64"+"0a"+"01",
+	f("12"+"d00f"+"64"+"14"+"01",
 		Point{Start: 1000, At: 1100, Histogram: withBinCounts(1)},
 		Point{At: 1111, Histogram: withBinCounts(1)})
 	least, greatest := -1.5, math.Inf(1)
-	f("21"+"e807"+"64"+"00"+"2d"+"bff8000000000000"+"03"+"01"+"00"+"01"+"03"+"03"+"05"+"ac02"+"00"+"05"+"01"+
-		"01"+"00"+"00"+"0b"+"00"+"00"+"00",
+	f("21"+"e807"+"64"+"00"+"2d"+"bff8000000000000"+"03"+"01"+"00"+"01"+"03"+"03"+"05"+"ac02"+"00"+"05"+"01",
 		Point{Start: 1000, At: 1100, Cumulative: true, Histogram: sketch.Exponential{
 			Scale: 2, Zeros: 3, Min: &least, Max: &greatest,
 			Negative: []sketch.ExponentialBin{{Index: 0, Count: 1}},
 			Positive: []sketch.ExponentialBin{{Index: 6, Count: 1}, {Index: -2, Count: 5}, {Index: -1, Count: 300}},
-		}},
-		Point{Start: 1001, At: 1001, Cumulative: true})
-	f("21"+"00"+"dc0b"+"dd0b"+"0b"+"00"+"00"+"01"+"00"+"04"+"e807"+"f403"+"00"+"0b"+"00"+"00"+"01"+"00"+"01",
-		Point{At: 1500, Cumulative: true, Histogram: withBinCounts(4)},
-		Point{Start: 1000, At: 1500, Cumulative: true, Histogram: withBinCounts(1)})
+		}})
+	f("21"+"e907"+"00"+"00"+"0b"+"00"+"00"+"00", Point{Start: 1001, At: 1001, Cumulative: true})
+	f("21"+"00"+"dc0b"+"dd0b"+"0b"+"00"+"00"+"01"+"00"+"04", Point{At: 1500, Cumulative: true, Histogram: withBinCounts(4)})
 	f("31"+"f810"+"9c05"+"000000000000000b"+"00"+"0b"+"00"+"00"+"01"+"00"+"05",
 		Point{At: 1500, Cumulative: true, Replica: 11, Histogram: withBinCounts(4)},
 		Point{At: 2168, Cumulative: true, Replica: 11, Histogram: withBinCounts(5)})
@@ -227,10 +254,7 @@ func TestCheckpoint_Format1BytesArePinned(t *testing.T) {
 func TestNext_RejectsInvalidPoints(t *testing.T) {
 	f := func(name string, checkpoint []byte, p Point) {
 		t.Helper()
-		adds, next, _, err := Next(checkpoint, p, noon)
-		if err == nil || adds != nil || !bytes.Equal(next, checkpoint) {
-			t.Errorf("%s: %v, %v", name, adds, err)
-		}
+		wantRejected(t, name, checkpoint, p)
 	}
 	one := func(scale int, index int32, count uint64) sketch.Exponential {
 		return sketch.Exponential{Scale: scale, Positive: []sketch.ExponentialBin{{Index: index, Count: count}}}
@@ -241,8 +265,13 @@ func TestNext_RejectsInvalidPoints(t *testing.T) {
 		}
 		f("scale 21", nil, p(one(21, 0, 1)))
 		f("scale -12", nil, p(one(-12, 0, 1)))
-		f("a bin beyond all floats", nil, p(one(0, math.MaxInt32, 1)))
-		f("a bin below all floats", nil, p(one(0, math.MinInt32, 1)))
+		for _, index := range []int32{math.MaxInt32, math.MinInt32} {
+			// A cumulative checkpoint moves past such a bin, because all later points have it too.
+			m := testStream{t: t}
+			if r, err := m.apply(p(one(0, index, 1))); err == nil || countedValues(r) != 0 || (m.checkpoint != nil) != cumulative {
+				t.Errorf("bin %d, beyond all floats: Next = %d values, %v, and leaves %x", index, countedValues(r), err, m.checkpoint)
+			}
+		}
 		f("too many values", nil, p(one(0, 0, math.MaxUint64)))
 		overflow := one(0, 0, math.MaxUint64)
 		overflow.Zeros = 2
@@ -251,35 +280,12 @@ func TestNext_RejectsInvalidPoints(t *testing.T) {
 		f("a negative start", nil, Point{Start: -1, At: at(0), Cumulative: cumulative, Histogram: withBinCounts(1)})
 		f("an end before the start", nil, Point{Start: at(1), At: at(0), Cumulative: cumulative, Histogram: withBinCounts(1)})
 		f("the future", nil, Point{At: at(601), Cumulative: cumulative, Histogram: withBinCounts(1)})
-		f("other bytes", []byte{0x12, 1, 1}, p(withBinCounts(1)))
-		_, other, _, err := Next(nil, Point{At: at(0), Cumulative: !cumulative, Histogram: withBinCounts(1)}, noon)
-		if err != nil {
-			t.Fatal(err)
-		}
+		f("other bytes", []byte{0x13, 1, 1}, p(withBinCounts(1)))
+		other := checkpointAfter(t, Point{At: at(0), Cumulative: !cumulative, Histogram: withBinCounts(1)})
 		f("a checkpoint of the other kind", other, p(withBinCounts(1)))
 	}
 	v := sketch.Int(1)
 	f("a cumulative value", nil, Point{At: at(0), Cumulative: true, Value: &v})
-}
-
-func TestCumulative_TooManyProcessesAreAConflict(t *testing.T) {
-	m := testStream{t: t}
-	p := func(start, end float64, n uint64) Point {
-		return Point{Start: at(start), At: at(end), Cumulative: true, Histogram: withBinCounts(n)}
-	}
-	for i := range maxStartTimes {
-		m.send(p(float64(i)-7200, float64(i)-7100, 1), Baseline, 0)
-	}
-	m.send(p(-7000, -6990, 1), Conflict, 0)
-	m.send(p(-7200, -7000, 3), Counted, 2)
-	// After half an hour, all start times but one have expired.
-	m.send(p(-7200, -5000, 4), Counted, 1)
-	m.send(p(-4000, -3990, 1), Counted, 1)
-	if len(m.checkpoint) > 60 {
-		t.Errorf("%d bytes for two processes", len(m.checkpoint))
-	}
-	m.send(p(-7199, -3980, 9), Baseline, 0) // this run was removed from the checkpoint
-	m.send(p(-7199, -3970, 10), Counted, 1)
 }
 
 func TestCumulative_IdleStreamsAreRarelyWritten(t *testing.T) {
@@ -292,7 +298,7 @@ func TestCumulative_IdleStreamsAreRarelyWritten(t *testing.T) {
 			t.Errorf("written at %v: %v, want %v", seconds, !written, written)
 		}
 	}
-	m.send(Point{Start: at(-6001), At: at(-6000), Cumulative: true, Histogram: withBinCounts(1)}, Baseline, 0)
+	m.send(Point{Start: at(-6001), At: at(-6000), Cumulative: true, Histogram: withBinCounts(1)}, Counted, 1)
 	f(-5900, false)
 	f(-5401, false)
 	f(-5400, true)
@@ -301,14 +307,9 @@ func TestCumulative_IdleStreamsAreRarelyWritten(t *testing.T) {
 }
 
 func TestCumulative_AJobThatRunsEveryMinuteIsCounted(t *testing.T) {
-	var m testStream
-	for i := range 100 {
-		start := float64(60*i) - 6000
-		now := noon.Add(time.Duration(60*i-5999) * time.Second)
-		_, next, verdict, err := Next(m.checkpoint, Point{Start: at(start), At: at(start + 1), Cumulative: true, Histogram: withBinCounts(3)}, now)
-		if err != nil || verdict != Counted {
-			t.Fatalf("run %d: %s, %v", i, verdict, err)
-		}
-		m.checkpoint = next
+	s := newFakeStore(t)
+	for start := -6000.0; start < 0; start += 60 {
+		p := cumulativePoint(start, start+1, 3)
+		s.send(otlpIdentity(p), p, "3")
 	}
 }

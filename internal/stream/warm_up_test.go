@@ -35,7 +35,7 @@ func TestWarmUp_CountsIfAnotherHistogramRestartsPlainly(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var monitor Monitor
-			s := newFormat7Store(t)
+			s := newFakeStore(t)
 			s.downSince = monitor.DownSince
 
 			var r Result

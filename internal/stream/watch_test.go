@@ -74,12 +74,12 @@ func TestWatch_TellsOneSenderFromSeveral(t *testing.T) {
 		"rate after an idle time":           "0:500000=unknown_age 15:500100=100 600:506100=6000 615:20000=20000",
 		"burst teaches no rate":             "0:9000000=unknown_age 15:9000100=100 30:9100100=jump 140:9100200=100+100000 165:9100300=100 180:200000=count_fell",
 	} {
-		t.Run(name, func(t *testing.T) { newFormat7Store(t).play(script, equalValues) })
+		t.Run(name, func(t *testing.T) { newFakeStore(t).play(script, equalValues) })
 	}
 }
 
 func TestWatch_RecognisesIdleSendersByTheirSums(t *testing.T) {
-	newFormat7Store(t).play("0:20=unknown_age 30:5=5 60:20=jump 90:5=conflict 120:20=no_new_values", varyingValues)
+	newFakeStore(t).play("0:20=unknown_age 30:5=5 60:20=jump 90:5=conflict 120:20=no_new_values", varyingValues)
 
 	// The same totals with other sums are other values.
 	otherSums := func(seconds float64, counts ...uint64) Point {
@@ -87,15 +87,15 @@ func TestWatch_RecognisesIdleSendersByTheirSums(t *testing.T) {
 		*p.Histogram.Sum += seconds / 1000
 		return p
 	}
-	newFormat7Store(t).play("0:20=unknown_age 30:5=5 60:20=15 90:5=5", otherSums)
+	newFakeStore(t).play("0:20=unknown_age 30:5=5 60:20=15 90:5=5", otherSums)
 }
 
 func TestWatch_SchedulesNeedAnUnusualTotalAndNoFailedScrape(t *testing.T) {
 	const passed = "0:100=unknown_age 15:50=50 22:400=350 "
-	newFormat7Store(t).play(passed+"30:90=conflict", equalValues)
-	newFormat7Store(t).play("0:10=unknown_age 15:5=5 22:25=20 30:9=9", equalValues)
-	newFormat7Store(t).play("0:100=unknown_age 15:50=50 82:400=350 90:30=30", equalValues)
-	newFormat7Store(t).play(passed+"26:end 30:90=90", equalValues)
+	newFakeStore(t).play(passed+"30:90=conflict", equalValues)
+	newFakeStore(t).play("0:10=unknown_age 15:5=5 22:25=20 30:9=9", equalValues)
+	newFakeStore(t).play("0:100=unknown_age 15:50=50 82:400=350 90:30=30", equalValues)
+	newFakeStore(t).play(passed+"26:end 30:90=90", equalValues)
 }
 
 func TestRules_TrustTheStartTime(t *testing.T) {
@@ -107,7 +107,7 @@ func TestRules_TrustTheStartTime(t *testing.T) {
 		}
 	}
 
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.play("0:100=100 15:20100=20000", startedAt(-10))
 	s.send(scrapedIdentity("504"), scrapedBy(1, 15, 0, 100_000), "100000") // the rise has set the sender's rate
 	s.play("30:5=5", startedAt(14))                                        // a target's clock may be behind
@@ -124,16 +124,11 @@ func TestRules_HoldNothingThatTheEvidenceCannotKeep(t *testing.T) {
 		p.Histogram.Scale = 7
 		return p
 	}
-	newFormat7Store(t).play("0:400000=unknown_age 15:404000=4000 30:800000=396000 45:100000=count_fell", wide)
-
-	// Without evidence, the total alone suggests a rate.
-	newFakeStore(t).play("0:3600000=unknown_age 15:200000=200000", equalValues)
-	newFakeStore(t).play("0:1000=unknown_age 15:5000=4000 30:1000=1000 45:2000=1000", equalValues)
-	newFakeStore(t).play("0:36000=unknown_age 15:20000=count_fell", equalValues)
+	newFakeStore(t).play("0:400000=unknown_age 15:404000=4000 30:800000=396000 45:100000=count_fell", wide)
 }
 
 func TestRules_NeverCountAConflictingPoint(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.play("0:100=unknown_age", pointForms["classic"])
 	s.play("15:200=conflict", func(seconds float64, counts ...uint64) Point {
 		p := pointForms["classic"](seconds, counts...)
@@ -156,7 +151,7 @@ func TestRules_ReportARunThatReplacesAnother(t *testing.T) {
 		{"0:3=unknown_age", 300, 2, "restart"},
 		{"0:500=unknown_age 60:end", 300, 490, "restart"},
 	} {
-		s := newFormat7Store(t)
+		s := newFakeStore(t)
 		s.play(c.script, equalValues)
 		nextRun := scrapedBy(1, c.seconds, c.total-1, 1) // it has a value that the last run lacked
 		if r := s.apply(scrapedIdentity("a"), nextRun); r.Reason().Code != c.want || countedValues(r) != c.total {
@@ -167,7 +162,7 @@ func TestRules_ReportARunThatReplacesAnother(t *testing.T) {
 
 // The checkpoint stays at the former process, so the next point would count the restart again.
 func TestRules_CountNoRestartThatTheCheckpointLacks(t *testing.T) {
-	s := newFormat7Store(t)
+	s := newFakeStore(t)
 	s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 500_000, 0))
 	s.apply(scrapedIdentity("a"), scrapedBy(1, 15, 500_100, 0))
 	s.apply(scrapedIdentity("a"), scrapedBy(1, 30, 100_000, 0))
@@ -186,7 +181,7 @@ func TestWatch_LeavesOutARiseThatUndoesAFall(t *testing.T) {
 		"rise far past the former total": old + "30:20=20 200:1100=1080 215:6000000=jump 230:6000100=100+5998900?",
 	} {
 		for formName, form := range pointForms {
-			t.Run(name+"/"+formName, func(t *testing.T) { newFormat7Store(t).play(script, form) })
+			t.Run(name+"/"+formName, func(t *testing.T) { newFakeStore(t).play(script, form) })
 		}
 	}
 }

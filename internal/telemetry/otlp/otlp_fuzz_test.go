@@ -10,7 +10,6 @@ import (
 
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -52,8 +51,8 @@ func FuzzDecode(f *testing.F) {
 			if err := window.CheckNode(p.Node); err != nil {
 				t.Error(err)
 			}
-			_, _, verdict, err := stream.Next(nil, p.Point, noon)
-			response.RecordVerdict(p, verdict, err)
+			r, _ := applyPoint(t, nil, p, noon)
+			response.RecordVerdict(p, r.Verdict, r.Invalid)
 		}
 		if text := response.Text(); len(text) > 8<<10 {
 			t.Errorf("the response text has %d bytes", len(text))

@@ -100,6 +100,39 @@ func decode(t *testing.T, data *metrics.MetricsData, o Options) ([]Point, *Respo
 	return points, response
 }
 
+// emptyStore is a cluster that knows no streams or senders.
+type emptyStore struct{}
+
+func (emptyStore) Read(keys []stream.Key) ([][]byte, error)            { return make([][]byte, len(keys)), nil }
+func (emptyStore) StreamGroup(uint64, uint32, int) ([]stream.Ref, int) { return nil, 0 }
+func (emptyStore) StreamFamily(uint64, int) ([]stream.Ref, int)        { return nil, 0 }
+func (emptyStore) ForgottenMs() int64                                  { return 0 }
+
+// applyPoint applies a point to the checkpoint of its stream, and returns the next checkpoint.
+func applyPoint(t *testing.T, checkpoint []byte, p Point, now time.Time) (stream.Result, []byte) {
+	t.Helper()
+	session := stream.NewSession(emptyStore{}, now, nil)
+	session.StoresEvidence = true
+	st, err := session.Open(p.Stream, checkpoint, p.Point)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r, err := st.Next(p.Point)
+	if err != nil {
+		t.Fatal(err)
+	}
+	st.Accept(r)
+
+	change, err := st.Change()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(change.Writes) == 0 {
+		return r, checkpoint
+	}
+	return r, change.Writes[0].After
+}
+
 func TestDecode_AcceptsExponentialHistograms(t *testing.T) {
 	points, response := decode(t, request(attrs("host.name=web-1"), histogram("http.duration", cumulative, fortyTwo(3))), Options{})
 	if len(points) != 1 || response.Text() != "" || len(response.Encode(Protobuf)) != 0 || string(response.Encode(JSON)) != "{}" {
@@ -109,10 +142,11 @@ func TestDecode_AcceptsExponentialHistograms(t *testing.T) {
 	if p.Metric != `http_duration{http_route="/cart",method="GET"}` || p.Node != "web-1" || !p.Cumulative || p.At != noon.UnixNano() {
 		t.Errorf("read as %+v", p)
 	}
-	adds, _, verdict, err := stream.Next(nil, p.Point, noon)
-	if err != nil || verdict != stream.Counted {
-		t.Fatalf("%s, %v", verdict, err)
+	r, _ := applyPoint(t, nil, p, noon)
+	if r.Invalid != nil || r.Verdict != stream.Counted {
+		t.Fatalf("%s, %v", r.Verdict, r.Invalid)
 	}
+	adds := r.NewValues
 	if e := adds.Quantile(0.5); adds.Count() != 3 || e.Lower != sketch.Int(42) || e.Upper != sketch.Int(42) {
 		t.Errorf("%d values with the median %+v, want 3 and 42", adds.Count(), e)
 	}
@@ -162,12 +196,12 @@ func TestDecode_ReadsGoSDKExports(t *testing.T) {
 			t.Fatalf("%s: %d points, %+v, %v", file, len(points), response, err)
 		}
 		p := points[0]
-		adds, next, verdict, err := stream.Next(checkpoint, p.Point, time.Unix(0, p.At))
-		if err != nil || (verdict == stream.Counted) != (i < 5) {
-			t.Fatalf("%s: %s, %v", file, verdict, err)
+		r, next := applyPoint(t, checkpoint, p, time.Unix(0, p.At))
+		if r.Invalid != nil || (r.Verdict == stream.Counted) != (i < 5) {
+			t.Fatalf("%s: %s, %v", file, r.Verdict, r.Invalid)
 		}
-		if adds != nil {
-			sum.Merge(adds)
+		if r.NewValues != nil {
+			sum.Merge(r.NewValues)
 		}
 		checkpoint = next
 	}

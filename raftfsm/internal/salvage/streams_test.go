@@ -2,6 +2,7 @@ package salvage
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -72,11 +73,14 @@ func (w *streamWorld) send(s *streamSender) {
 		for _, h := range to {
 			key := storage.MarkKey{}
 			copy(key[:], s.node)
+			if p.Cumulative { // each process has its own stream
+				binary.BigEndian.PutUint64(key[8:], uint64(p.Start))
+			}
 			marks, err := h.db.Marks(w.t.Context(), []storage.MarkKey{key})
 			if err != nil {
 				w.t.Fatal(err)
 			}
-			adds, next, desc, err := stream.Next(marks[0], p, time.Unix(0, p.At))
+			adds, next, desc, err := applyPoint(key, marks[0], p)
 			if err != nil || desc == stream.Conflict {
 				w.t.Fatalf("a point of %s is a %s, %v", s.node, desc, err)
 			}
@@ -97,6 +101,35 @@ func (w *streamWorld) send(s *streamSender) {
 	if w.r.IntN(6) > 0 || w.done() {
 		s.unacked = nil
 	}
+}
+
+// emptyStreamStore is a cluster that knows no other streams, and no senders.
+type emptyStreamStore struct{ stream.Store }
+
+func (emptyStreamStore) Read(keys []stream.Key) ([][]byte, error) {
+	return make([][]byte, len(keys)), nil
+}
+func (emptyStreamStore) ForgottenMs() int64 { return 0 }
+
+// applyPoint returns the new values of a point, and the next checkpoint of its stream.
+func applyPoint(key stream.Key, checkpoint []byte, p stream.Point) (*sketch.Sketch, []byte, stream.Verdict, error) {
+	session := stream.NewSession(emptyStreamStore{}, time.Unix(0, p.At), nil)
+	session.StoresEvidence = true
+	st, err := session.Open(stream.Identity{Key: key, LegacyKey: key, Sender: &stream.Sender{ID: 1}}, checkpoint, p)
+	if err != nil {
+		return nil, nil, 0, err
+	}
+	r, err := st.Next(p)
+	if err != nil {
+		return nil, nil, 0, err
+	}
+	st.Accept(r)
+
+	change, err := st.Change()
+	if len(change.Writes) > 0 {
+		checkpoint = change.Writes[0].After
+	}
+	return r.NewValues, checkpoint, r.Verdict, errors.Join(err, r.Invalid)
 }
 
 func (w *streamWorld) done() bool { return w.clock.IsZero() }
