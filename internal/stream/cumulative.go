@@ -1,100 +1,64 @@
 package stream
 
 import (
-	"cmp"
 	"encoding/binary"
 	"math"
 	"slices"
 	"time"
-
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
+// A checkpoint of cluster format 1 holds all processes that share an identity. These constants are
+// part of that encoding.
 const (
-	// maxStartTimes limits the processes that one cumulative checkpoint tracks. Processes that
-	// share an identity, such as the runs of a job, are told apart by their start times. Each adds
-	// a histogram of a few hundred bytes to every write. With a smaller limit, the points of such
-	// processes are rejected sooner.
+	// maxStartTimes is the largest number of processes in one checkpoint.
 	maxStartTimes = 32
 
-	// startTimeRetention is how long a checkpoint remembers a process after the process's last
-	// point.
-	//
-	// A process may be forgotten only once its start is older than MaxStartAge. Otherwise its next
-	// point would be counted in full again. window.MaxFuture is added because age is measured from
-	// the checkpoint's newest point, which may lie that far in the future.
-	//
-	// A shorter retention would also forget running processes. Their stored point can be as old as
-	// Refresh plus their export interval.
-	startTimeRetention = MaxStartAge + window.MaxFuture
+	// startTimeRetention is how long the checkpoint kept a process after the process's last point,
+	// measured from the checkpoint's newest point.
+	startTimeRetention = 20 * time.Minute
 )
 
-// processState is the part of a checkpoint that belongs to one process, identified by its start
-// time. It holds the last point of that process. After a restart, a checkpoint briefly holds two
-// processes, because points of the old process may still be in flight. It holds several permanently
-// if processes share an identity.
+// processState is the last point of one process, which is identified by its start time. The start
+// time is part of a stream's key, so a checkpoint holds one process. Only a checkpoint of cluster
+// format 1 can hold several; see Stream.adoptFormat1Checkpoint.
 type processState struct {
 	startedAt, lastPointAt int64
 	valuesIngestedSince    int64 // the process's values are ingested from this time on; 0 means from its start
 	lastHistogram          histogram
 }
 
-// applyCumulativePoint computes the new values of an OTLP point, by subtracting the last point of the same
-// process. A process is identified by its start time. (From cluster format 2 on, a checkpoint holds
-// only one process, and Stream.applyFirstPoint handles its first point.)
-//
-// An unknown process is added to the checkpoint. Its first point is counted in full if isNewProcess
-// holds, and otherwise becomes a baseline.
-func (c *comparison) applyCumulativePoint(checkpoint []byte, now time.Time, buf *binBuffer) (next []byte, d decision, err error) {
+// applyCumulativePoint computes the new values of an OTLP point, by subtracting the last point of its
+// process. Stream.applyFirstPoint handles the first point of a process.
+func (c *comparison) applyCumulativePoint(checkpoint []byte, buf *binBuffer) (next []byte, d decision, err error) {
 	processes, err := buf.decodeProcessStates(checkpoint)
 	if err != nil {
 		return nil, d, err
 	}
+
+	// Only a resubmitted checkpoint can belong to another process than its key does.
 	p, all := &c.point, c.histogram
-	i, found := slices.BinarySearchFunc(processes, p.Start, func(r processState, start int64) int { return cmp.Compare(r.startedAt, start) })
-	if found {
-		c.setCheckpoint(processes[i])
-		if p.At < c.last.lastPointAt {
-			return checkpoint, c.decideLate(), nil
-		}
-		if d = c.decide(all.minus(c.last.lastHistogram)); d.move == stay {
-			return checkpoint, d, nil
-		}
-		if d.verdict == Repeated {
-			var better bool
-			if all, better = c.last.lastHistogram.chooseFinerHistogram(all); !better && p.At-c.last.lastPointAt < int64(Refresh) {
-				return checkpoint, d, nil
-			}
-		}
-		processes[i].valuesIngestedSince = d.move.ingestedSince(c.last.valuesIngestedSince, p.At)
-	} else {
-		begun := processState{startedAt: p.Start}
-		d = decision{verdict: Counted, added: all}
-		if p.hasUnknownStart() || !isNewProcess(processes, p.Start, now) {
-			if !all.isEmpty() {
-				d.verdict = Baseline
-			}
-			if !all.isEmpty() || p.Start == 0 {
-				begun.valuesIngestedSince = p.At
-			}
-		}
-		processes = slices.Insert(processes, i, begun)
-	}
-	processes[i].lastPointAt, processes[i].lastHistogram = p.At, all
-	if processes = dropExpiredProcessStates(processes); len(processes) > maxStartTimes {
+	i := slices.IndexFunc(processes, func(r processState) bool { return r.startedAt == p.Start })
+	if i < 0 {
 		return checkpoint, decision{verdict: Conflict}, nil
 	}
-	return encodeProcessStates(processes), d, nil
-}
 
-// isNewProcess reports whether all values in the first point of a process can be ingested. That is
-// so if the process started recently, or after the newest point in the checkpoint. None of its
-// values can then have been counted before.
-func isNewProcess(processes []processState, start int64, now time.Time) bool {
-	if start == 0 {
-		return false
+	c.setCheckpoint(processes[i])
+	if p.At < c.last.lastPointAt {
+		return checkpoint, c.decideLate(), nil
 	}
-	return start > now.Add(-MaxStartAge).UnixNano() || len(processes) > 0 && start > newestPointAt(processes)
+	if d = c.decide(all.minus(c.last.lastHistogram)); d.move == stay {
+		return checkpoint, d, nil
+	}
+	if d.verdict == Repeated {
+		var better bool
+		if all, better = c.last.lastHistogram.chooseFinerHistogram(all); !better && p.At-c.last.lastPointAt < int64(Refresh) {
+			return checkpoint, d, nil
+		}
+	}
+
+	processes[i].valuesIngestedSince = d.move.ingestedSince(c.last.valuesIngestedSince, p.At)
+	processes[i].lastPointAt, processes[i].lastHistogram = p.At, all
+	return encodeProcessStates(processes), d, nil
 }
 
 // newestPointAt returns the latest lastPointAt in processes.
@@ -104,13 +68,6 @@ func newestPointAt(processes []processState) int64 {
 		at = max(at, r.lastPointAt)
 	}
 	return at
-}
-
-// dropExpiredProcessStates removes the processes that have sent no point for longer than
-// startTimeRetention. The newest point of any process serves as the current time.
-func dropExpiredProcessStates(processes []processState) []processState {
-	oldest := newestPointAt(processes) - int64(startTimeRetention)
-	return slices.DeleteFunc(processes, func(r processState) bool { return r.lastPointAt < oldest })
 }
 
 // encodeProcessStates encodes the checkpoint body of a cumulative stream: its processes, sorted by

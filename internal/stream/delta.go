@@ -6,8 +6,6 @@ import (
 	"hash/crc32"
 	"math"
 	"slices"
-
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // maxIntervals limits the time intervals that the checkpoint of a delta stream records as ingested.
@@ -18,37 +16,6 @@ const maxIntervals = 64
 // interval is a time range (start, end] whose values have been counted. A start of 0 stands for all
 // time before end.
 type interval struct{ start, end int64 }
-
-// applyDeltaPointFormat1 ingests a delta point at cluster format 1. The verdict depends on how much
-// of the point's time interval was already ingested:
-//
-//   - None of it: the point is Counted.
-//   - All of it: the point is Repeated. So if a process's clock is set back, its new values for a
-//     time that it has already reported are lost silently.
-//   - Part of it: the point is a Conflict, because its new values cannot be separated. The points of
-//     one process never overlap, so either two processes share the identity, or a relay has merged
-//     points. The interval is not recorded, because it must not block other points.
-//
-// A checkpoint that exceeds maxIntervals forgets the details of its oldest intervals. A point from
-// that time may or may not have been counted, so it is also a Conflict.
-func applyDeltaPointFormat1(checkpoint []byte, p Point) (*sketch.Sketch, []byte, Verdict, error) {
-	covered, err := decodeFormat1Intervals(checkpoint)
-	if err != nil {
-		return nil, nil, 0, err
-	}
-	adds, err := p.deltaSketch()
-	if err != nil {
-		return nil, nil, 0, err
-	}
-	if adds.Empty() {
-		return nil, checkpoint, Repeated, nil
-	}
-	covered, verdict := addInterval(covered, intervalOf(p))
-	if verdict != Counted {
-		return nil, checkpoint, verdict, nil
-	}
-	return adds, encodeFormat1Intervals(covered), Counted, nil
-}
 
 // intervalOf returns the time interval that a delta point covers.
 func intervalOf(p Point) interval {
@@ -88,7 +55,7 @@ func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 	return covered, Counted
 }
 
-// encodeFormat1Intervals encodes the checkpoint body of a delta stream at cluster format 1. The
+// decodeFormat1Intervals decodes the body of a delta checkpoint written at cluster format 1. The
 // intervals are in time order, and neither overlap nor adjoin. gap is the time since the end of the
 // previous interval, or since the Unix epoch for the first interval. All numbers are minimal
 // uvarints, and all but the first are at least 1.
@@ -97,17 +64,6 @@ func addInterval(covered []interval, in interval) ([]interval, Verdict) {
 //	+------+-----+--------+-----+--------+---
 //	| 0x11 | gap | length | gap | length | ...
 //	+------+-----+--------+-----+--------+---
-func encodeFormat1Intervals(covered []interval) []byte {
-	b := []byte{deltaVersion}
-	end := int64(0)
-	for _, c := range covered {
-		b = binary.AppendUvarint(b, uint64(c.start-end))
-		b = binary.AppendUvarint(b, uint64(c.end-c.start))
-		end = c.end
-	}
-	return b
-}
-
 func decodeFormat1Intervals(b []byte) ([]interval, error) {
 	if len(b) == 0 {
 		return nil, nil
@@ -147,8 +103,7 @@ type ingestedInterval struct {
 	contentHash          uint32 // hash of the point's values, or 0 if unknown; stored in the evidence
 }
 
-// applyDeltaPoint ingests a delta point, unless its time interval overlaps an ingested interval. It
-// is used from cluster format 2 on.
+// applyDeltaPoint ingests a delta point, unless its time interval overlaps an ingested interval.
 //
 // An overlapping point may be a retry only if it starts where an ingested point may have started.
 // It is then Repeated if its whole interval was ingested, and otherwise a Conflict. With any other
@@ -251,10 +206,10 @@ func mergeAdjacentIntervals(intervals []ingestedInterval) (covered []interval) {
 	return covered
 }
 
-// encodeIngestedIntervals encodes the checkpoint body of a delta stream at cluster format 2 or
-// later. The intervals are in time order and do not overlap. gap is twice the time since the end of
-// the previous interval (or since the Unix epoch), plus one if the interval may span several
-// points. All numbers are minimal uvarints, and lengths are at least 1.
+// encodeIngestedIntervals encodes the checkpoint body of a delta stream. The intervals are in time
+// order and do not overlap. gap is twice the time since the end of the previous interval (or since
+// the Unix epoch), plus one if the interval may span several points. All numbers are minimal
+// uvarints, and lengths are at least 1.
 //
 //	0      1
 //	+------+-----+--------+-----+--------+---

@@ -167,12 +167,6 @@ func (h *histogram) totalCount() uint64 {
 	return n
 }
 
-// needsClusterFormat3 reports whether the histogram has explicit buckets, a zero threshold or a
-// sum, which only cluster format 3 or later can store.
-func (h histogram) needsClusterFormat3() bool {
-	return h.isExplicit() || h.zeroThreshold > 0 || isKnown(h.sum)
-}
-
 // minus subtracts an earlier cumulative histogram of the same series from h, and returns the new
 // values. It returns false if the earlier histogram has values that h lacks.
 func (h histogram) minus(earlier histogram) (d histogram, ok bool) {
@@ -351,8 +345,6 @@ const (
 //	scale + 11      zeros | negative bins | positive bins
 //	30              scale + 11, 1 byte | threshold, a decimal | zeros | negative bins | positive bins
 //	31              explicit buckets
-//
-// The sum, and kinds 30 and 31, require cluster format 3.
 //
 // A list of bins begins with its length. Unless it is empty, the first index follows as a varint,
 // and then the counts. A count of 0 marks a gap, and is followed by the number of skipped indexes

@@ -3,6 +3,7 @@ package stream
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"slices"
 	"testing"
 )
@@ -167,4 +168,16 @@ func (s *fakeStore) rewriteInFormat1(ids []Identity) {
 		}
 		s.values[id.LegacyKey] = body
 	}
+}
+
+// encodeFormat1Intervals is the inverse of decodeFormat1Intervals.
+func encodeFormat1Intervals(covered []interval) []byte {
+	b := []byte{deltaVersion}
+	end := int64(0)
+	for _, c := range covered {
+		b = binary.AppendUvarint(b, uint64(c.start-end))
+		b = binary.AppendUvarint(b, uint64(c.end-c.start))
+		end = c.end
+	}
+	return b
 }

@@ -25,7 +25,7 @@ func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err err
 	own, ownBody := Split(checkpoint)
 	_, fromBody := Split(from)
 	header, toBody := Split(to)
-	// Equal states must have equal bytes, and the restored cluster may have an older format.
+	// Equal states must have equal bytes, but a checkpoint of an old format has no layout.
 	ownBody, fromBody, toBody = withoutLayout(ownBody), withoutLayout(fromBody), withoutLayout(toBody)
 	if bytes.Equal(checkpoint, from) && !bytes.Equal(from, to) && len(toBody) > 0 {
 		next = toBody // the bodies may be equal, if the write has only confirmed held values
@@ -98,9 +98,6 @@ func salvageDelta(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 			covered = verdicts.addInterval(covered, in)
 		}
 	}
-	if to[0] == deltaVersion && (len(checkpoint) == 0 || checkpoint[0] == deltaVersion) {
-		return encodeFormat1Intervals(covered), verdicts.combinedVerdict(), nil
-	}
 	intervals := make([]ingestedInterval, len(covered))
 	for i, in := range covered {
 		intervals[i] = ingestedInterval{interval: in, maySpanSeveralPoints: true}
@@ -152,7 +149,7 @@ func salvageCumulative(checkpoint, from, to []byte) ([]byte, Verdict, error) {
 		return nil, Conflict, err
 	}
 	byStart := func(r processState, start int64) int { return cmp.Compare(r.startedAt, start) }
-	// The checkpoint has forgotten every process whose last point is before this time.
+	// A checkpoint of format 1 has forgotten every process whose last point is before this time.
 	oldest := newestPointAt(processes) - int64(startTimeRetention)
 	var verdicts salvageVerdictSet
 	for _, r := range after {

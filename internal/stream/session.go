@@ -354,7 +354,7 @@ func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
 
 	var d decision
 	if p.Replica == 0 {
-		n.checkpointBody, d, err = c.applyCumulativePoint(n.checkpointBody, s.now, &s.binBuffer)
+		n.checkpointBody, d, err = c.applyCumulativePoint(n.checkpointBody, &s.binBuffer)
 	} else {
 		n.checkpointBody, d, err = c.applyScrapedPoint(n.checkpointBody, &s.binBuffer)
 	}

@@ -92,18 +92,8 @@ func FuzzNext(f *testing.F) {
 			}
 		}
 
-		checkSessionCountsOnce(t, withoutExpiredProcesses(checkpoint), p, total, flags)
+		checkSessionCountsOnce(t, checkpoint, p, total, flags)
 	})
-}
-
-// withoutExpiredProcesses returns the checkpoint as its newest point would have left it.
-func withoutExpiredProcesses(checkpoint []byte) []byte {
-	_, body := Split(checkpoint)
-	processes, err := decodeProcessStates(body)
-	if err != nil || len(processes) < 2 {
-		return checkpoint
-	}
-	return slices.Concat(bytes.TrimSuffix(checkpoint, body), encodeProcessStates(dropExpiredProcessStates(processes)))
 }
 
 // checkSessionCountsOnce applies a point with a total number of values twice.

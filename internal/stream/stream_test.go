@@ -192,6 +192,13 @@ func TestCumulative_FirstPointOfAnOldStreamIsTheBaseline(t *testing.T) {
 	f(0, Baseline, 0)
 }
 
+func TestCumulative_CheckpointOfAnotherProcessIsAConflict(t *testing.T) {
+	m := testStream{t: t}
+	m.send(cumulativePoint(-60, 0, 5), Counted, 5)
+	m.send(cumulativePoint(-30, 10, 7), Conflict, 0)
+	m.send(cumulativePoint(-60, 20, 6), Counted, 1)
+}
+
 func TestCumulative_DecreaseWithoutStartIsARestart(t *testing.T) {
 	m := testStream{t: t}
 	f := func(end float64, counts []uint64, want Verdict, count uint64) {
