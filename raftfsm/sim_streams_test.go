@@ -48,7 +48,6 @@ func prepareSimPoint(db *storage.DB, number uint64) (write storage.Marked, err e
 		return write, err
 	}
 	session := stream.NewSession(store, time.Now(), nil)
-	session.StoresEvidence = true
 	st, err := session.Open(simStream, stored[0], p)
 	if err != nil {
 		return write, err

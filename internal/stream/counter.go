@@ -59,9 +59,8 @@ type decision struct {
 // comparison applies the rules to one cumulative point, and updates the stream's state.
 type comparison struct {
 	counterState
-	stored         evidence // the source of counterState
-	storesEvidence bool
-	hasEnded       bool // an end marker has followed the checkpoint's point
+	stored   evidence // the source of counterState
+	hasEnded bool     // an end marker has followed the checkpoint's point
 
 	sender    uint64
 	downSince func(source Source, at int64) int64 // Session.DownSince

@@ -145,11 +145,9 @@ func (st *Stream) applyDeltaPoint(intervals []ingestedInterval, p Point, r *Resu
 		r.Verdict, r.SideStream = Concurrent, p.Start
 	case !slices.ContainsFunc(intervals, hasOtherContent):
 		_, r.Verdict = addInterval(mergeAdjacentIntervals(intervals), in.interval)
-	case st.session.StoresEvidence:
+	default:
 		// The result is negative, so it never equals a start time.
 		r.Verdict, r.SideStream = Concurrent, ^(p.At ^ int64(in.contentHash)<<31)
-	default: // the other point is in this request
-		r.Verdict = Conflict
 	}
 	return nil
 }

@@ -1,13 +1,10 @@
 package stream
 
-import (
-	"bytes"
-	"encoding/binary"
-)
+import "encoding/binary"
 
 // evidence is the part of a checkpoint that describes earlier points, and so tells a restart or a
-// retry from a second sender. Checkpoints store it from cluster format 7 on. The zero value means
-// that nothing is known.
+// retry from a second sender. The zero value means that nothing is known, as for a checkpoint from
+// before cluster format 7 or from Salvage.
 type evidence struct {
 	// peakRate is one more than the highest recent rate in values per second, or 0 if unknown.
 	peakRate uint64
@@ -71,7 +68,7 @@ func (e *evidence) flags() (flags byte) {
 //	held   kind | since | at - since | replica, 8 BE | histogram
 //
 // All steps are stored as heldForNextPoint. A step has no replica, so that field holds 1 for
-// heldOldRise and 2 for heldReturn. Releases up to 0.5.0 ignore it.
+// heldOldRise and 2 for heldReturn.
 func (e *evidence) appendTo(b []byte) []byte {
 	flags := e.flags()
 	if flags == 0 {
@@ -134,10 +131,4 @@ func decodeEvidence(b []byte) (e evidence, err error) {
 		return evidence{}, ErrCorrupt
 	}
 	return e, nil
-}
-
-// NeedsFormat7 reports whether a checkpoint has evidence or a layout, which need cluster format 7.
-func NeedsFormat7(checkpoint []byte) bool {
-	_, encoded, body := splitCheckpoint(checkpoint)
-	return len(encoded) > 0 || !bytes.Equal(body, withoutLayout(body))
 }

@@ -84,7 +84,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		r.Verdict = Superseded
 		return nil
 	}
-	all, err := st.session.newHistogram(&p)
+	all, err := newHistogramWithLayout(&p)
 	if err != nil {
 		return r.recordInvalidPointError(err)
 	}

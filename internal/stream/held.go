@@ -85,7 +85,7 @@ func (c *comparison) isStepDue(n uint64) bool {
 
 // canHold reports whether the evidence can keep the new values of the point.
 func (c *comparison) canHold(values histogram) bool {
-	return c.storesEvidence && c.histogram.fitsEvidence() && isCountable(values.totalCount(), c.last.lastPointAt, c.point.At)
+	return c.histogram.fitsEvidence() && isCountable(values.totalCount(), c.last.lastPointAt, c.point.At)
 }
 
 // holdRestart restarts the stream, and holds the point's values.
@@ -198,7 +198,7 @@ func (st *Stream) holdFirstPoint(p Point, all histogram, r *Result) {
 	h := heldValues{kind: heldForEarlierScrape, since: p.Start, at: p.At, replicaHash: p.Replica, values: &all}
 	mayBeOvertaken := p.Replica != 0 && (r.Baseline == Ambiguous || r.Baseline == UnknownAge && all.totalCount() <= maxOvertakenValues)
 	switch {
-	case !st.session.StoresEvidence || !all.fitsEvidence() || p.Conflicting:
+	case !all.fitsEvidence() || p.Conflicting:
 		r.Awaits = nil
 		return
 	case r.Baseline == Ambiguous && r.Awaits == nil: // the next rise may explain it

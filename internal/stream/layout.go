@@ -6,20 +6,20 @@ import (
 	"math/bits"
 )
 
-// From cluster format 7 on, the last histogram of a checkpoint has all bucket edges of its point in
-// one piece, its layout. The layout is the same bytes in all checkpoints with these buckets, so the
-// state file stores it once, and the compression of log entries removes the repetitions. A checkpoint
-// in memory remains complete, and no rule depends on the layout.
+// The last histogram of a checkpoint has all bucket edges of its point in one piece, its layout. The
+// layout is the same bytes in all checkpoints with these buckets, so the state file stores it once,
+// and the compression of log entries removes the repetitions. A checkpoint in memory remains
+// complete, and no rule depends on the layout.
 
 // maxLayoutEdges limits a layout. A larger histogram lists only the edges of its non-empty buckets.
 // With a larger limit, more time goes into empty buckets.
 const maxLayoutEdges = 256
 
-// newHistogram returns the histogram of a cumulative point, with its layout if that is to be stored.
-func (s *Session) newHistogram(p *Point) (histogram, error) {
+// newHistogramWithLayout returns the histogram of a cumulative point, with its layout if that is to be stored.
+func newHistogramWithLayout(p *Point) (histogram, error) {
 	h, err := newHistogram(*p)
 	// The edges of a provisional point are a random subset, which no other stream shares.
-	if s.StoresEvidence && p.Explicit != nil && !p.Provisional && len(p.Explicit.Edges) <= maxLayoutEdges {
+	if p.Explicit != nil && !p.Provisional && len(p.Explicit.Edges) <= maxLayoutEdges {
 		h.layout = p.Explicit.Edges
 	}
 	return h, err
@@ -110,8 +110,7 @@ func EncodedLayout(checkpoint []byte) []byte {
 	return r.readLayout()
 }
 
-// withoutLayout returns a checkpoint body in the encoding that precedes cluster format 7. It returns
-// an invalid body unchanged.
+// withoutLayout returns a checkpoint body without its layout. It returns an invalid body unchanged.
 func withoutLayout(body []byte) []byte {
 	if s, exists, _ := decodeScrapedState(body); exists {
 		s.lastHistogram.layout = nil

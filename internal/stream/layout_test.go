@@ -10,7 +10,7 @@ import (
 const pinnedLayout = "9d" + "4024000000000000" + "03" + "3ff0000000000000" + "4000000000000000" + "4010000000000000" + "00000300"
 
 func TestLayout_IsPinned(t *testing.T) {
-	h, err := (&Session{StoresEvidence: true}).newHistogram(new(inBuckets(0, 1, 0, 2, 3, 4, 0).withSum(10)))
+	h, err := newHistogramWithLayout(new(inBuckets(0, 1, 0, 2, 3, 4, 0).withSum(10)))
 	if got := hex.EncodeToString(h.appendWithLayout(nil)); err != nil || got != pinnedLayout {
 		t.Errorf("appendWithLayout = %s, %v, want %s", got, err, pinnedLayout)
 	}

@@ -41,9 +41,7 @@ func (c *comparison) ignoreFall() decision {
 			ignored = decision{verdict: Baseline, reason: &ReasonJump, omitted: total, isHeld: true}
 		}
 		c.other = otherCounter{lowerCounter, at, c.histogram.forEvidence()}
-		if c.storesEvidence {
-			return ignored
-		}
+		return ignored
 	case at == c.other.since && c.other.values != nil && c.histogram.mayHoldSameValues(*c.other.values): // a retry
 		return decision{verdict: Repeated}
 	case at <= c.other.since:
@@ -63,8 +61,8 @@ func (c *comparison) ignoreFall() decision {
 		c.other = otherCounter{lowerCounter, at, c.histogram.forEvidence()}
 	}
 
-	// A checkpoint that has missed its refresh proves a silence too, even without evidence. And the
-	// stream must turn to the remaining counters before its doubt ends, or they would pass as restarts.
+	// A checkpoint that has missed its refresh proves a silence too. And the stream must turn to the
+	// remaining counters before its doubt ends, or they would pass as restarts.
 	silentSince := min(c.other.since, c.last.lastPointAt+int64(Refresh+scrapeSlack))
 	isDoubtEnding := isThird && c.doubt == inDoubt && c.doubtEndsAt-at <= int64(scrapeSlack)
 	if at-silentSince < int64(c.timeToFollow()) && !isDoubtEnding {

@@ -22,10 +22,6 @@ const (
 	// With a smaller divisor, a larger distance between two processes passes without a warning.
 	smallShareDivisor = 16
 
-	// Without evidence, a fall keeps old values only if it lacks at most 1/copyDivisor of them. A smaller
-	// divisor loses more restarts.
-	copyDivisor = 64
-
 	// A total of at most fewValues is not worth leaving out. With a smaller number, more restarts of
 	// sparse series are lost.
 	fewValues = 30
@@ -42,12 +38,6 @@ func isSmallShare(n, total uint64) bool { return n <= total/smallShareDivisor }
 func (c *comparison) keepsOldValues() bool {
 	total, last := c.histogram.totalCount(), c.last.lastHistogram
 	life := time.Duration(c.point.At - c.last.valuesIngestedSince)
-
-	// Without evidence, any process may be young, and no later point can confirm its restart.
-	if !c.storesEvidence {
-		isCopy := total >= last.totalCount()-last.totalCount()/copyDivisor && last.contains(c.histogram)
-		return isCopy && !c.hasEnded && float64(total) > c.usualIncrease()
-	}
 
 	// The total of a young process has no old values.
 	if c.isYoung() {

@@ -103,14 +103,10 @@ func (c *comparison) isUnusual(n uint64, seconds float64) bool {
 
 // plausibleRate returns the highest rate that the stream's past suggests, in values per second.
 func (c *comparison) plausibleRate() float64 {
-	switch {
-	case c.peakRate != 0:
-		return max(minPlausibleRate, burstFactor*float64(c.peakRate))
-	case c.storesEvidence:
+	if c.peakRate == 0 {
 		return max(minPlausibleRate, c.averageRate())
 	}
-	// Without evidence, the estimate must also serve busy streams.
-	return max(minPlausibleRate, burstFactor*c.averageRate())
+	return max(minPlausibleRate, burstFactor*float64(c.peakRate))
 }
 
 func (c *comparison) plausibleIncrease() float64 { return c.plausibleRate() * c.activeSeconds() }
@@ -128,7 +124,7 @@ func (c *comparison) isPossible(n uint64) bool {
 // isOrdinaryRestart reports whether the point's total is small enough to count at once.
 func (c *comparison) isOrdinaryRestart() bool {
 	limit := c.plausibleIncrease()
-	if c.peakRate == 0 && c.storesEvidence { // a rate that is estimated from a total is too rough
+	if c.peakRate == 0 { // a rate that is estimated from a total is too rough
 		limit = minPlausibleRate * c.activeSeconds()
 	}
 	return float64(c.histogram.totalCount()) <= limit

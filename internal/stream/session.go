@@ -102,8 +102,6 @@ type Change struct {
 // entry. The caller must commit the results of Stream.Change in the order in which it obtained
 // them. A Session is not safe for concurrent use.
 type Session struct {
-	// StoresEvidence must be set from cluster format 7 on. Checkpoints then have layouts too.
-	StoresEvidence bool
 	// HasArrived, if not nil, reports whether the leader has received a point. The checkpoints do
 	// not show that for a point without new values.
 	HasArrived func(Sibling) bool
@@ -343,12 +341,12 @@ func (st *Stream) applyPointToCheckpoint(p Point, r *Result) error {
 
 // subtractCheckpoint applies a cumulative point to the checkpoint in r.nextState.
 func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
-	all, err := s.newHistogram(&p)
+	all, err := newHistogramWithLayout(&p)
 	if err != nil {
 		return r.recordInvalidPointError(err)
 	}
 	n := &r.nextState
-	c := comparison{stored: n.evidence, storesEvidence: s.StoresEvidence, hasEnded: n.EndedMs != 0, point: p, histogram: all}
+	c := comparison{stored: n.evidence, hasEnded: n.EndedMs != 0, point: p, histogram: all}
 	c.sender = sender
 	c.downSince = s.DownSince
 
@@ -385,10 +383,7 @@ func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
 func (st *Stream) Change() (Change, error) {
 	s, state := st.session, st.state
 	old, oldEvidence, oldBody := splitCheckpoint(st.storedCheckpoint)
-	var evidence []byte
-	if s.StoresEvidence || len(oldEvidence) > 0 { // the format may have been raised since the session began
-		evidence = state.evidence.appendTo(make([]byte, 0, 64))
-	}
+	evidence := state.evidence.appendTo(make([]byte, 0, 64))
 	// A checkpoint names no sender if the stream is new, or if it was written at cluster format 1.
 	isUnlinked := old.Sender == 0
 	unchanged := bytes.Equal(state.checkpointBody, oldBody) && bytes.Equal(evidence, oldEvidence) && state.EndedMs == old.EndedMs

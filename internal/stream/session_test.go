@@ -56,7 +56,6 @@ func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
 
 func (s *fakeStore) session() *Session {
 	session := NewSession(s, s.now, nil)
-	session.StoresEvidence = true
 	session.HasArrived = s.hasArrived
 	session.DownSince = s.downSince
 	session.ScrapedUntil = func(source Source, t int64) int64 { return s.scrapes[source].ScrapedUntil(t) }

@@ -51,7 +51,6 @@ func (c *fakeCluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
 func (c *fakeCluster) commit(b *Batch, now time.Time) {
 	for _, p := range b.Points {
 		session := stream.NewSession(c, now, b.LastSampleAt)
-		session.StoresEvidence = true
 		st, err := session.Open(p.Stream, c.checkpoints[p.Stream.Key], p.Point)
 		if err != nil {
 			c.t.Fatal(err)

@@ -112,7 +112,6 @@ func (emptyStore) ForgottenMs() int64                                  { return 
 func applyPoint(t *testing.T, checkpoint []byte, p Point, now time.Time) (stream.Result, []byte) {
 	t.Helper()
 	session := stream.NewSession(emptyStore{}, now, nil)
-	session.StoresEvidence = true
 	st, err := session.Open(p.Stream, checkpoint, p.Point)
 	if err != nil {
 		t.Fatal(err)

@@ -70,7 +70,6 @@ func replaySender(ctx context.Context, points []scrapedPoint, now time.Time) err
 
 func (s *sender) newSession() *stream.Session {
 	session := stream.NewSession(s, s.now, s.lastPointAt)
-	session.StoresEvidence = true
 	session.HasArrived = s.monitor.HasArrived
 	session.ScrapedUntil = s.monitor.ScrapedUntil
 	session.DownSince = s.monitor.DownSince

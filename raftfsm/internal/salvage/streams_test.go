@@ -114,7 +114,6 @@ func (emptyStreamStore) ForgottenMs() int64 { return 0 }
 // applyPoint returns the new values of a point, and the next checkpoint of its stream.
 func applyPoint(key stream.Key, checkpoint []byte, p stream.Point) (*sketch.Sketch, []byte, stream.Verdict, error) {
 	session := stream.NewSession(emptyStreamStore{}, time.Unix(0, p.At), nil)
-	session.StoresEvidence = true
 	st, err := session.Open(stream.Identity{Key: key, LegacyKey: key, Sender: &stream.Sender{ID: 1}}, checkpoint, p)
 	if err != nil {
 		return nil, nil, 0, err
