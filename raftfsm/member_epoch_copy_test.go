@@ -305,7 +305,7 @@ func TestCopy_LeaderConfirmsBeforeAChangeOfMembership(t *testing.T) {
 	})
 }
 
-// Version 0.6.0 keeps an outdated record, and advises a removal.
+// A peer that keeps an outdated record advises a removal.
 func TestCopy_RemoveUndoesARecordThatOnlyAPeerHas(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startSplitCluster(t, nil)
@@ -423,7 +423,7 @@ func TestLaterEpochError(t *testing.T) {
 	})
 }
 
-// Version 0.6.0 passes records on without the later marks.
+// A record that 0.6.0 has stored lacks the marks.
 func TestMergeLaterEpochs_KeepsMarks(t *testing.T) {
 	bare := LaterEpoch{History: "later", Member: "a", Address: "a:1"}
 	marked, elsewhere := bare, bare

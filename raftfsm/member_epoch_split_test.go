@@ -321,7 +321,7 @@ func TestSplit_RehearsalDisturbsNothing(t *testing.T) {
 	})
 }
 
-// Members of version 0.5.0 send no regular Hellos, and copy no records.
+// Members whose Hellos are lost copy no records.
 func TestSplit_AlarmsAboutMembersThatDoNotCooperate(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := startSplitCluster(t, nil)

@@ -1,18 +1,12 @@
 package server_test
 
 import (
-	"bytes"
-	"encoding/binary"
-	"io"
 	"net/http"
-	"strings"
 	"testing"
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
-	"google.golang.org/protobuf/proto"
 
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 )
 
@@ -39,41 +33,11 @@ func scrapeEveryMinute(t *testing.T, address, node string, last time.Time, extra
 	}
 }
 
-// editReads returns a proxy that changes each read of a gateway, as if a release did not know some fields.
-func editReads(t *testing.T, address string, edit func(*dmtv1.ReadRequest)) http.HandlerFunc {
-	const frameHeaderBytes = 5
-	proxy := proxyTo(t, address)
-	return func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.URL.Path, "/Read") {
-			body, err := io.ReadAll(r.Body)
-			req := new(dmtv1.ReadRequest)
-			if err != nil || proto.Unmarshal(body[frameHeaderBytes:], req) != nil {
-				t.Errorf("read the request: %v", err)
-			}
-
-			edit(req)
-			if body, err = (proto.MarshalOptions{}).MarshalAppend(body[:frameHeaderBytes], req); err != nil {
-				t.Errorf("write the request: %v", err)
-			}
-			binary.BigEndian.PutUint32(body[1:], uint32(len(body)-frameHeaderBytes))
-			r.Body, r.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
-		}
-		proxy(w, r)
-	}
-}
-
-// withoutArrivals returns a proxy that drops the field of a read that 0.4.0 does not know.
-func withoutArrivals(t *testing.T, address string) http.HandlerFunc {
-	return editReads(t, address, func(req *dmtv1.ReadRequest) { req.Arrivals = false })
-}
-
 func TestGateway_ReadsScrapesThatHaveArrivedInAllClusters(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		a, b := startTwoClusters(t)
 		current := dial(t, startGateway(t, nil, a, b).Addr())
-		oldAddress := serveInBubble(t, withoutArrivals(t, a.Addr(0)))
-		old := dial(t, startGateway(t, withCluster("c0", oldAddress)).Addr())
 
 		minute := time.Now().Truncate(time.Minute).Add(2 * time.Minute)
 		time.Sleep(time.Until(minute.Add(-30 * time.Second)))
@@ -85,6 +49,5 @@ func TestGateway_ReadsScrapesThatHaveArrivedInAllClusters(t *testing.T) {
 		wantPage(t, dial(t, a.Addr(0)), arrived, http.StatusOK, `"11"]`)
 		wantPage(t, current, arrived, http.StatusOK, `"11"]`)
 		wantPage(t, current, instantQuery(`sum(rate(pay_count[135s]))`), http.StatusOK, `"20"]`)
-		wantPage(t, old, arrived, http.StatusOK, `"10"]`)
 	})
 }

@@ -31,8 +31,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// helloDroppingConn fails Hello requests while isActive is set. Its member then learns of no restore, like
-// one of version 0.5.0.
+// helloDroppingConn fails Hello requests while isActive is set. Its member then learns of no restore.
 type helloDroppingConn struct {
 	net.Conn
 	isActive *atomic.Bool
