@@ -128,6 +128,11 @@ func TestRules_HoldAJumpUntilTheNextScrape(t *testing.T) {
 	}
 }
 
+// The higher counter has been silent since its checkpoint, so the stream need not wait for it again.
+func TestRules_FollowALowerCounterAtOnceAfterAMissedRefresh(t *testing.T) {
+	newFakeStore(t).play("0:50000=unknown_age 15:50100=100 800:49900=count_fell 815:50000=unclear_restart+100 830:50100=100", pointForms["native"])
+}
+
 func TestRules_ResumeAfterAFallWithTheSameStartTime(t *testing.T) {
 	newFakeStore(t).play("60:500=500 120:20=count_fell 180:30=unclear_restart+10 240:45=15",
 		func(seconds float64, counts ...uint64) Point { return cumulativePoint(0, seconds, counts...) })

@@ -62,6 +62,15 @@ func TestLayout_ChangesNoResult(t *testing.T) {
 	}
 }
 
+// The encoding allows a layout only in the first process of a checkpoint.
+func TestLayout_IsStoredOncePerCheckpoint(t *testing.T) {
+	m := testStream{t, fromHex(t, twoProcessesOfFormat1)}
+	p := inBuckets(0, 1, 53, 2, 0).cumulativeAt(30)
+	p.Start = at(10)
+	m.send(p, Counted, 3)
+	m.send(p, Repeated, 0)
+}
+
 func FuzzLayout(f *testing.F) {
 	seed, err := hex.DecodeString(pinnedLayout)
 	if err != nil {
