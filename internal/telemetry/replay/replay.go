@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// Alignment is the width at whose multiples slices should be cut; see Slice.trimCountedBirth.
+	// Alignment is the width at whose multiples slices should be cut. Slice.trimCountedBirth recognises by it the
+	// stored data that an import has begun, so it must not change.
 	Alignment window.Width = 600
 
 	// QueueDelay is the age below which a series without stored data is left out, because its first points
@@ -65,8 +66,8 @@ type Series struct {
 	// The caller sets these before Slice.Replay.
 	Seam     pastdata.Seam
 	KeptFrom int64 // retention cutoff
-	// If IsExamined is set, the series is filled wherever it is neither stored nor Taken. Otherwise it is filled
-	// only before its first data.
+	// IsExamined is set if the request lists the series. It is then filled wherever it is neither stored nor Taken.
+	// Otherwise nobody has compared its runs with the source, so it is filled only before its first data.
 	IsExamined bool
 	Taken      spanset.Set
 
@@ -172,7 +173,9 @@ func (s *Slice) Replay(ctx context.Context, now time.Time, outcomes *outcome.Tal
 // trimCountedBirth moves the end of a series back if its first stored values include earlier scrapes.
 // Remote write begins a series with values only if it counts a point in full, and that need not have been
 // the source's first one. An import begins a series with values too, but only right after a cut.
-// This guess serves the command of 0.7.0, which does not examine the stored runs.
+//
+// The guess serves a caller of the HTTP API that does not list the series, whose values would otherwise count
+// twice. "dmt import" examines the stored runs instead.
 func (s *Slice) trimCountedBirth(series *Series) {
 	seam := series.Seam.At
 	n, _ := slices.BinarySearchFunc(series.Events, seam, func(e Event, t int64) int { return cmp.Compare(e.Start, t) })
