@@ -2,10 +2,10 @@ package stream
 
 import "slices"
 
-// A stream's key can change while its process keeps running. That happens when the cluster is
-// upgraded from format 1, when the process gains or loses resource attributes, and when a relay
-// overwrites its host name. A stream without a checkpoint therefore looks for one under such
-// earlier keys, and adopts it.
+// A stream's key can change while its process keeps running. That happens when the process gains or
+// loses resource attributes, and when a relay overwrites its host name. A checkpoint written at
+// cluster format 1 has another key too. A stream without a checkpoint therefore looks for one under
+// such earlier keys, and adopts it.
 //
 // The checkpoint moves to the new key in the same commit as the point's values, so that the
 // process always has exactly one checkpoint.

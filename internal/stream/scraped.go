@@ -146,8 +146,7 @@ func (s scrapedState) startTimeShowsRestart(p Point) bool {
 //	since  valuesIngestedSince
 //	lower  lastPointAt - countsDecreasedAt + 1, or 0 if countsDecreasedAt is 0
 //
-// A second encoding adds two times in Unix nanoseconds. It requires cluster format 3, and is used
-// only if one of the two times is not 0.
+// A second encoding adds two times in Unix nanoseconds. It is used only if one of them is not 0.
 //
 //	+------+----+------------+---------------+-------+-------+---------+-----------+
 //	| 0x32 | at | at - since | replica, 8 BE | lower | start | waiting | histogram |
@@ -165,17 +164,16 @@ func (s scrapedState) encode() []byte {
 		lower = uint64(s.lastPointAt-s.countsDecreasedAt) + 1
 	}
 	b = binary.AppendUvarint(b, lower)
-	if s.needsFormat3Encoding() {
+	if s.needsExtendedEncoding() {
 		b[0] = scrapedExtendedVersion
 		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(s.startedAt)), uint64(s.waitingForNativeSince))
 	}
 	return s.lastHistogram.appendWithLayout(b)
 }
 
-// needsFormat3Encoding reports whether the checkpoint has a start time or is waiting for a native
-// point. Only the encoding of cluster format 3, with the version byte 0x32, can store those two
-// fields.
-func (s scrapedState) needsFormat3Encoding() bool {
+// needsExtendedEncoding reports whether the checkpoint has a start time or is waiting for a native
+// point. Only the encoding with the version byte 0x32 can store those two fields.
+func (s scrapedState) needsExtendedEncoding() bool {
 	return s.startedAt != 0 || s.waitingForNativeSince != 0
 }
 
@@ -205,7 +203,7 @@ func (buf *binBuffer) decodeScrapedState(b []byte) (s scrapedState, exists bool,
 	}
 	if version == scrapedExtendedVersion {
 		s.startedAt, s.waitingForNativeSince = r.readTime(0), r.readTime(0)
-		r.failUnless(s.needsFormat3Encoding() && s.startedAt <= s.lastPointAt)
+		r.failUnless(s.needsExtendedEncoding() && s.startedAt <= s.lastPointAt)
 	}
 	s.lastHistogram = r.readHistogramWithLayout()
 	if r.Err != nil || len(r.Rest) > 0 || s.lastPointAt == 0 || s.activeReplicaHash == 0 {

@@ -35,7 +35,7 @@ func TestState_DoubtFadesLevelByLevel(t *testing.T) {
 	}
 }
 
-// These are the times that 0.5.0 stores.
+// Stored checkpoints hold these times, so their meaning must not change.
 func TestState_NamesTheOtherCounter(t *testing.T) {
 	h := histogramInForm(t, false, 7)
 	for _, c := range []struct {

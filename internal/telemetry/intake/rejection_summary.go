@@ -1,8 +1,8 @@
 package intake
 
-// Reasons for points that stream.Next rejects.
+// Reasons for points that package stream rejects.
 const (
-	ReasonBadPoint     = "bad_point"     // stream.Next returned an error
+	ReasonBadPoint     = "bad_point"     // stream.Result.Invalid is set
 	ReasonSharedStream = "shared_stream" // the point's verdict is stream.Conflict
 )
 

@@ -1,8 +1,8 @@
 // Package layout records the bucket edges of classic histograms. Sketches and checkpoints omit empty
 // buckets, but PromQL must return a series for each edge that a sender has.
 //
-// From cluster format 7 on, each metric with explicit buckets has one Record, which is stored as a
-// mark. A record only selects the edges to show. No count depends on it.
+// Each metric with explicit buckets has one Record, which is stored as a mark. Data from before
+// cluster format 7 has none. A record only selects the edges to show. No count depends on it.
 package layout
 
 import (

@@ -25,7 +25,7 @@ type attributeList = []*common.KeyValue
 var nodeAttributes = []string{"host.name", "k8s.pod.name", "service.instance.id"}
 
 // processAttributes are the resource attributes that tell apart two processes with the same
-// instance ID. At cluster format 1, a sender is identified by these attributes and its node name
+// instance ID. A stream's LegacyKey identifies its sender by these attributes and the node name
 // alone.
 var processAttributes = []string{"service.namespace", "service.name", "service.instance.id", "host.name", "container.id", "process.pid"}
 

@@ -131,9 +131,8 @@ type decoder struct {
 	labelBuffer     intake.Labels
 
 	attributeBuffer identityBytes // serialised attributes of the current point
-	// A stream has one key at cluster format 1, and another at later formats. format1KeyHasher
-	// computes the first key, from the identities of the process and the OTLP metric.
-	// instrumentHasher is used for the second key, and leaves out the process.
+	// format1KeyHasher computes a stream's LegacyKey, from the identities of the process and the OTLP
+	// metric. instrumentHasher is used for its Key, and leaves out the process.
 	format1KeyHasher, instrumentHasher sharedPrefixHasher
 }
 

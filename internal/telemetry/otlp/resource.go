@@ -58,12 +58,12 @@ type resourceInfo struct {
 	hostAttribute           uint32 // see stream.Identity.HostAttribute
 	serviceName, instanceID string
 	// processIdentity is the serialised identity of the sending process: its node name and the
-	// attributes in processAttributes. At cluster format 1, it is the prefix of the identity of
-	// each of its streams.
+	// attributes in processAttributes. It is the prefix of the identity behind each stream's
+	// LegacyKey.
 	processIdentity identityBytes
 
-	// All stream keys of a resource begin with the first bytes of one hash. Cluster format 1 uses
-	// processHash for this, and later formats use senderHash.
+	// All stream keys of a resource begin with the first bytes of one hash. That is processHash
+	// for a LegacyKey, and senderHash for a Key.
 	processHash, senderHash uint64
 	nameAndStartTimeHasher  intake.Hasher
 }

@@ -57,7 +57,7 @@ func (r *Response) Reject(p Point, rejection *intake.Rejection) {
 	r.rejectPoint(p.Metric.Name(), p.Describe(0), rejection)
 }
 
-// RecordVerdict records the verdict or error that stream.Next returned for a point. Errors and
+// RecordVerdict records the verdict or error from the stream.Result of a point. Errors and
 // conflicts become rejections, a baseline becomes a warning, and other verdicts are not reported.
 // Pass an error only if the point itself is invalid.
 func (r *Response) RecordVerdict(p Point, verdict stream.Verdict, err error) {

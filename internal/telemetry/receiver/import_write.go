@@ -30,8 +30,8 @@ const (
 	// longer, and smaller ones cost more fsyncs.
 	importEntryBytes = 512 << 10
 
-	// reportCoverSeconds is how long after its bucket storage takes a reported series to be live. It is part
-	// of cluster format 2.
+	// reportCoverSeconds is how long after its bucket storage takes a reported series to be live. The
+	// replicated state depends on it, so it cannot change.
 	reportCoverSeconds = 30
 )
 
