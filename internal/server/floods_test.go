@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
@@ -154,7 +155,8 @@ func TestFloods_RandomBytes(t *testing.T) {
 		}
 		node := p.Node()
 		upgrade := "GET /raft HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: dmt-raft/1\r\nDmt-Cluster: " + node.ClusterID() +
-			"\r\nDmt-Group: 0\r\nDmt-Member: other@00112233445566778899aabbccddeeff\r\nDmt-Target: " + node.ID() + "@" + node.UUID() + "\r\n\r\n"
+			"\r\nDmt-Group: 0\r\nDmt-Member: other@00112233445566778899aabbccddeeff\r\nDmt-Target: " + node.ID() + "@" + node.UUID() +
+			"\r\nDmt-Receipts: 1\r\nDmt-Release: " + release.Current + "\r\n\r\n"
 		for kind := range 8 {
 			f("HTTP", p.dial(t, p.clientTLS, "http/1.1"), "", "")
 			f("a header", p.dial(t, p.clientTLS, "http/1.1"), "GET / HTTP/1.1\r\n", "400 ")

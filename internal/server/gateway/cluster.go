@@ -42,7 +42,6 @@ type member struct {
 	url        *url.URL
 	transport  connect.HTTPClient
 	federation dmtv1connect.FederationClient
-	release    *releaseCheck
 }
 
 func newMember(address string, u *url.URL, reader connect.HTTPClient) *member {
@@ -52,7 +51,6 @@ func newMember(address string, u *url.URL, reader connect.HTTPClient) *member {
 		url:        u,
 		transport:  check,
 		federation: dmtv1connect.NewFederationClient(check, u.String(), responseLimit),
-		release:    check,
 	}
 }
 
@@ -326,11 +324,6 @@ func (t writeTransport) RoundTrip(r *http.Request) (res *http.Response, err erro
 			if err != nil {
 				return nil, err
 			}
-		}
-
-		if err := m.release.beforeWrite(ctx); err != nil {
-			c.avoid(m)
-			return nil, errors.Join(err, out.Body.Close())
 		}
 
 		res, err = sendWrite(t.client, out)

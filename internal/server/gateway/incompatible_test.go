@@ -34,18 +34,13 @@ type scriptedMember struct {
 // scriptedTracker tells its version only in its status, as a member before 0.11.0 does.
 type scriptedTracker struct {
 	dmtv1connect.UnimplementedTrackerHandler
-	version             string
-	statusCalls, writes int
+	version     string
+	statusCalls int
 }
 
 func (s *scriptedTracker) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
 	s.statusCalls++
 	return &dmtv1.StatusResponse{Version: s.version}, nil
-}
-
-func (s *scriptedTracker) Ingest(context.Context, *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
-	s.writes++
-	return new(dmtv1.IngestResponse), nil
 }
 
 func (m *scriptedMember) Begin(context.Context, *dmtv1.BeginRequest) (*dmtv1.BeginResponse, error) {
@@ -85,7 +80,6 @@ func startScriptedCluster(t *testing.T) (*Clusters, *scriptedMember) {
 
 	g, err := New(Config{
 		Clusters: []Cluster{{Name: "eu", Addresses: []string{l.Addr().String()}}},
-		WriteTo:  "eu",
 		Timeout:  time.Minute, Dial: network.Dial, ObserveCall: func(string, string, time.Duration, int) {},
 	})
 	if err != nil {

@@ -27,7 +27,7 @@ type releaseCheck struct {
 	acceptedAt atomic.Pointer[time.Time]
 }
 
-// Do implements connect.HTTPClient for reads. It passes a result only from a member that is known to be new enough.
+// Do implements connect.HTTPClient. It passes a result only from a member that is known to be new enough.
 func (c *releaseCheck) Do(r *http.Request) (*http.Response, error) {
 	res, err := c.base.Do(r)
 	if err != nil || res.StatusCode != http.StatusOK {
@@ -47,9 +47,7 @@ func (c *releaseCheck) Do(r *http.Request) (*http.Response, error) {
 
 // ask checks the version in the member's status, unless it was accepted lately.
 func (c *releaseCheck) ask(ctx context.Context) error {
-	// Of the requests that find the acceptance expired, only one renews it.
-	now := time.Now()
-	if at := c.acceptedAt.Load(); at != nil && (now.Sub(*at) < releaseTrustTime || !c.acceptedAt.CompareAndSwap(at, &now)) {
+	if at := c.acceptedAt.Load(); at != nil && time.Since(*at) < releaseTrustTime {
 		return nil
 	}
 
@@ -58,20 +56,9 @@ func (c *releaseCheck) ask(ctx context.Context) error {
 		return err
 	}
 	if err := release.CheckPeer(c.address, status.GetVersion()); err != nil {
-		c.acceptedAt.Store(nil)
 		return err
 	}
 
-	c.acceptedAt.Store(&now)
-	return nil
-}
-
-// beforeWrite returns an error only if the member is too old. The write itself reports any other failure.
-func (c *releaseCheck) beforeWrite(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*hedgeDelay)
-	defer cancel()
-	if err := c.ask(ctx); errors.As(err, new(*release.TooOldError)) {
-		return err
-	}
+	c.acceptedAt.Store(new(time.Now()))
 	return nil
 }
