@@ -170,7 +170,10 @@ func TestCreateToken_RetriesWithTheSameSecret(t *testing.T) {
 		}
 		defer closeNow(t, c)
 		tries := 0
-		w.setFaults(func(string, string) fault {
+		w.setFaults(func(_, procedure string) fault {
+			if procedure != "SetToken" {
+				return noFault
+			}
 			if tries++; tries < 3 {
 				return lostResponse
 			}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
-	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -33,7 +32,7 @@ func newFirewall(t *testing.T) *firewall {
 	}
 
 	w := &firewall{cluster: newFakeCluster(), address: l.Addr().String()}
-	_, handler := dmtv1connect.NewTrackerHandler(w.cluster)
+	handler := newCurrentHandler(w.cluster)
 	server := &http.Server{Handler: attempt.Wrap(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		// With this delay, concurrent requests need a connection each. It must end with the test, because
 		// synctest stops the clock then, and reports a sleeping goroutine as a deadlock.

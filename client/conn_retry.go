@@ -42,6 +42,8 @@ type attemptKey struct{}
 type attemptInfo struct {
 	attempt.Options
 	firstAttemptAt time.Time // zero unless the attempt retries a query or command
+	isCommand      bool      // the request has side effects; no streaming RPC has any
+	isBackground   bool      // the attempt delivers recorded values, and no caller waits for it
 }
 
 // attemptFor returns the attempt of ctx, adapted to its request.
@@ -53,10 +55,11 @@ func attemptFor(ctx context.Context, request any) (info attemptInfo, ok bool) {
 	return info, ok
 }
 
-// adaptAttempt is an interceptor that applies attemptFor to unary RPCs.
+// adaptAttempt is an interceptor that applies attemptFor to unary RPCs, and marks the commands.
 func adaptAttempt(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		if info, ok := attemptFor(ctx, r.Any()); ok {
+			info.isCommand = r.Spec().IdempotencyLevel != connect.IdempotencyNoSideEffects
 			ctx = context.WithValue(ctx, attemptKey{}, info)
 		}
 		return next(ctx, r)
@@ -180,6 +183,7 @@ func (r *retrier) beginAttempt(ctx, turn context.Context, try int, u *upload) (_
 	onProgress, resumeClock := r.policy.clock.beginAttempt(r.conn.stallLimit)
 
 	info := attemptInfo{Options: attempt.Options{Limit: r.stallLimit(), Delays: &r.conn.transport.delays, OnProgress: onProgress}}
+	info.isBackground = !r.policy.isForeground
 	if u != nil {
 		info.Kind = attempt.Upload
 		info.OnProgress = func() {

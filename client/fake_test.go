@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -81,8 +82,7 @@ func (f *fakeCluster) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.Stat
 		ClusterId: f.id, Id: "m1", LeaderId: "m1", Precision: uint32(f.precision), Clock: timestamppb.Now(),
 		Tiers:   []*dmtv1.Tier{{Width: "10s", KeepNode: "6h", KeepFleet: "7d"}},
 		Members: []*dmtv1.Member{{Id: "m1", ClockSkewMs: -3}},
-
-		MaxRequestsIsFinal: new(true),
+		Version: release.Current,
 	}, nil
 }
 

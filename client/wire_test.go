@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	serverdiscovery "github.com/distributed-median-tracker/dmt/internal/server/discovery"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
@@ -241,8 +242,22 @@ func newFakeNetwork(f *fakeCluster, hosts ...string) *fakeNetwork {
 	return w
 }
 
-func (w *fakeNetwork) serve(host string, h dmtv1connect.TrackerHandler) {
+// newCurrentHandler serves h as a member of the current release.
+func newCurrentHandler(h dmtv1connect.TrackerHandler) http.Handler {
 	_, handler := dmtv1connect.NewTrackerHandler(h, connect.WithReadMaxBytes(api.MaxRequestBytes))
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != dmtv1connect.TrackerIngestProcedure {
+			w.Header().Set(release.Header, release.Current)
+		}
+		handler.ServeHTTP(w, r)
+	})
+}
+
+func (w *fakeNetwork) serve(host string, h dmtv1connect.TrackerHandler) {
+	w.serveHTTP(host, newCurrentHandler(h))
+}
+
+func (w *fakeNetwork) serveHTTP(host string, handler http.Handler) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.hosts[host] = handler
