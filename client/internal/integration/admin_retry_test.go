@@ -6,21 +6,22 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// responseDropper is an HTTP client that drops the next response if lose is set, and then calls
-// lose.
+// responseDropper is an HTTP client that drops the next response to a command if lose is set, and then calls lose.
 type responseDropper struct{ lose func() }
 
 func (l *responseDropper) Do(r *http.Request) (*http.Response, error) {
 	res, err := inMemoryHTTP().Do(r)
-	if l.lose == nil || err != nil {
+	if l.lose == nil || err != nil || strings.HasSuffix(r.URL.Path, "/Status") { // it checks the release
 		return res, err
 	}
 	err = errors.Join(io.ErrUnexpectedEOF, res.Body.Close())
@@ -176,5 +177,43 @@ func TestCreateToken_FirstResponseIsLost(t *testing.T) {
 		if secret, err := c.CreateToken(t.Context(), client.Token{Name: "eve", Role: client.RoleAdmin}); err == nil || secret != "" {
 			t.Errorf("CreateToken without a token = %q, %v, want an error", secret, err)
 		}
+	})
+}
+
+// Once the node worker[1] is deleted, its name could be read as a pattern that matches worker1.
+func TestDelete_RetryDoesNotReadANameAsAPattern(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := startCluster(t, 3)
+		wire := &responseDropper{}
+		c, err := client.New(cluster.Addrs(), client.Options{HTTPClient: wire})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		defer c.Close(ctx)
+
+		f := func(metric string, lose func()) {
+			t.Helper()
+			for _, node := range []string{"worker[1]", "worker1"} {
+				if _, err := c.AddValues(ctx, metric, node, []int64{1}, nil, ""); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			wire.lose = lose
+			done, err := c.Delete(ctx, client.Deletion{Metric: metric, Nodes: []string{"worker[1]"}})
+			if err != nil || wire.lose != nil {
+				t.Fatalf("%s: Delete = %+v, %v, want a retry that succeeds", metric, done, err)
+			}
+			nodes, err := c.Nodes(ctx, metric, window.Linearizable)
+			if err != nil || len(nodes) != 1 || nodes[0].Node != "worker1" {
+				t.Errorf("%s: Nodes = %+v, %v, want only worker1", metric, nodes, err)
+			}
+		}
+		f("at_once", func() {})
+		f("later", func() { time.Sleep(2 * time.Minute) })
+		f("new_leader", func() { cluster.Kill(cluster.Leader()) })
 	})
 }
