@@ -129,13 +129,11 @@ func (d *discovery) sendToConfigured(m *member, r *http.Request) (*http.Response
 // learnMembers updates the member list from a response of the configured member m.
 func (d *discovery) learnMembers(m *member, res *http.Response) {
 	text := res.Header.Get(api.MembersHeader)
-	isUsable := !m.hasPath() && d.transport.protectsCredentials(m, res)
-	m.mayRedirect.Store(isUsable && text == "")
 	if text == api.MembersUnchanged {
 		return
 	}
 
-	// A response without the header empties the list. It comes from a gateway, a proxy or an older release,
+	// A response without the header empties the list. It comes from a gateway or through a proxy,
 	// whose cluster may not be that of the list.
 	list := api.ParseMemberList(text)
 	digest := list.Digest()
@@ -145,7 +143,7 @@ func (d *discovery) learnMembers(m *member, res *http.Response) {
 	d.list = list
 	d.listDigest = digest
 	d.listSource = nil
-	if isUsable {
+	if !m.hasPath() && d.transport.protectsCredentials(m, res) {
 		d.listSource = m
 	}
 }

@@ -114,37 +114,6 @@ func TestStatus_QueriesTheFirstAddress(t *testing.T) {
 	})
 }
 
-// If the only configured address is down, Status also queries a leader that is known from a redirect.
-func TestWriteStatus_UsesDiscoveredLeader(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := newFakeCluster()
-		w := newFakeNetwork(f, "a:1", "c:1")
-		w.serve("a:1", follower{f, "c:1"})
-		c, err := New([]string{"a:1"}, Options{HTTPClient: w})
-		if err != nil {
-			t.Fatal(err)
-		}
-		c.conn.transport.maySendCredentials = false // w adds none
-		defer closeNow(t, c)
-		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
-		flush(t, c)
-		w.dialError = func(host string) error {
-			if host == "c:1" {
-				return nil
-			}
-			return &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
-		}
-		began := time.Now()
-		if _, err := c.WriteStatus(t.Context()); err != nil || time.Since(began) != 0 {
-			t.Errorf("WriteStatus after %v: %v", time.Since(began), err)
-		}
-		if _, err := c.Status(t.Context()); err == nil {
-			t.Error("Status succeeded, although the configured member is down")
-		}
-	})
-}
-
 // A refused connection causes no back-off while another member is listening.
 func TestClient_SkipsMembersThatDoNotListen(t *testing.T) {
 	t.Parallel()
