@@ -2,8 +2,10 @@ package client
 
 import (
 	"context"
+	"errors"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/idfilter"
 )
@@ -11,10 +13,20 @@ import (
 // minFilteredProducers is the number of IDs below which they are smaller than the requests that would filter them.
 const minFilteredProducers = 48
 
-// FilterProducers shortens a list of up to 4096 producer IDs for Settled, at a fraction of its bytes. The result
-// has every ID that Settled would have listed before the call, and usually no others. It is the whole list
-// if that is short, or if the member is too old or too busy.
-func (c *Client) FilterProducers(ctx context.Context, ids [][16]byte) ([][16]byte, error) {
+func (c internalClient) Settled(ctx context.Context, ids [][16]byte) (*dmtv1.SettledResponse, error) {
+	request := &dmtv1.SettledRequest{Producers: make([][]byte, len(ids))}
+	for i := range ids {
+		request.Producers[i] = ids[i][:]
+	}
+
+	res, err := callUnary(ctx, c.Client, (*member).Settled, request)
+	if err == nil && slices.ContainsFunc(res.GetProducers(), func(p *dmtv1.SettledProducer) bool { return len(p.GetProducer()) != api.ProducerBytes }) {
+		return nil, errors.New("decode response: a producer ID has the wrong length")
+	}
+	return res, err
+}
+
+func (c internalClient) FilterProducers(ctx context.Context, ids [][16]byte) ([][16]byte, error) {
 	if len(ids) < minFilteredProducers {
 		return ids, nil
 	}
@@ -24,7 +36,7 @@ func (c *Client) FilterProducers(ctx context.Context, ids [][16]byte) ([][16]byt
 	for range 2 {
 		filter := idfilter.New(ids, matches.GetTotal())
 		request := &dmtv1.SettledRequest{Filter: &dmtv1.ProducerFilter{Bits: filter.Bits, Hashes: filter.Hashes}}
-		res, err := callUnary(ctx, c, (*member).Settled, request)
+		res, err := callUnary(ctx, c.Client, (*member).Settled, request)
 		if err != nil {
 			return nil, err
 		}

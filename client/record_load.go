@@ -160,11 +160,18 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 // fetchProcessedSeq returns the sequence number up to which the cluster has processed all
 // batches of the load.
 func (l *Load) fetchProcessedSeq(ctx context.Context) (uint64, error) {
-	s, err := l.client.Settled(ctx, [][16]byte{l.producerID})
-	if err != nil {
-		return 0, err
+	processed, err := l.fetchProcessedSeqs(ctx, [][16]byte{l.producerID})
+	return processed[l.producerID], err
+}
+
+// fetchProcessedSeqs is fetchProcessedSeq for any producers. The result lacks those that the cluster does not know.
+func (l *Load) fetchProcessedSeqs(ctx context.Context, ids [][16]byte) (map[[16]byte]uint64, error) {
+	res, err := internalClient{l.client}.Settled(ctx, ids)
+	processed := make(map[[16]byte]uint64)
+	for _, p := range res.GetProducers() {
+		processed[[16]byte(p.GetProducer())] = p.GetLow()
 	}
-	return s.Producers[l.producerID].Low, nil
+	return processed, err
 }
 
 // Resumed reports whether an earlier run had already sent part of the load.
@@ -356,23 +363,19 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 	return l.startBatch(ctx, b)
 }
 
-// Mark stores flags in the cluster, for example to record that a load is complete. Each flag is a
-// producer ID, which the cluster remembers for a week and Client.Settled lists. No values are
-// ingested.
-//
-// Mark first waits for the batches in flight. None of the IDs may belong to a Load with values.
-func (l *Load) Mark(ctx context.Context, ids ...[16]byte) error {
+// mark implements clienthook.MarkLoad.
+func (l *Load) mark(ctx context.Context, ids [][16]byte) error {
 	if err := l.awaitBatches(0); err != nil || len(ids) == 0 {
 		return err
 	}
-	known, err := l.client.Settled(ctx, ids)
+	processed, err := l.fetchProcessedSeqs(ctx, ids)
 	if err != nil {
 		return err
 	}
 	for _, id := range ids {
 		// Use a new sequence number, so that the cluster remembers the producer for another week. A
 		// duplicate batch would not extend that time.
-		message := &dmtv1.Batch{Producer: id[:], Seq: known.Producers[id].Low + 1, SeenMs: l.clusterClockMs, ClusterId: l.clusterID}
+		message := &dmtv1.Batch{Producer: id[:], Seq: processed[id] + 1, SeenMs: l.clusterClockMs, ClusterId: l.clusterID}
 		if l.err = l.startBatch(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
 			break
 		}
@@ -456,7 +459,7 @@ func (l *Load) awaitBatches(limit int) error {
 			l.err = cmp.Or(l.err, b.err)
 			continue
 		}
-		if len(b.valueCounts) > 0 { // keep the empty batches of Load.Mark out of the statistics
+		if len(b.valueCounts) > 0 { // keep the empty batches of Load.mark out of the statistics
 			l.recordResult(b)
 		}
 	}

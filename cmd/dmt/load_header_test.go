@@ -15,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
@@ -113,7 +114,7 @@ func TestLoad_FinishesAnInterruptedLoadWithAnotherHeader(t *testing.T) {
 	cli.Must(err)
 	load, err := c.Load(t.Context(), [16]byte(ids), client.LoadOptions{})
 	cli.Must(err)
-	cli.Must(load.Mark(t.Context(), [16]byte(ids[16:])))
+	cli.Must(clienthook.MarkLoad(t.Context(), load, [16]byte(ids[16:])))
 
 	at := time.Unix(1795428000, 0)
 	cli.Must(load.AddInt(t.Context(), g.metric, "a", at, 0))

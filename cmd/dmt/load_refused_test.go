@@ -13,6 +13,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -191,7 +192,7 @@ func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 		}
 		cli.Must(load.Finish(t.Context()))
 		if doneID != "" {
-			cli.Must(load.Mark(t.Context(), parseID(doneID)))
+			cli.Must(clienthook.MarkLoad(t.Context(), load, parseID(doneID)))
 		}
 
 		for range 2 {
@@ -218,7 +219,7 @@ func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 
 	marker, err := c.Load(t.Context(), parseID("f3ac119179b5d81363724f516f5ec9ac"), client.LoadOptions{})
 	cli.Must(err)
-	cli.Must(marker.Mark(t.Context(), parseID("ee12747f95379e453d0468944351097f")))
+	cli.Must(clienthook.MarkLoad(t.Context(), marker, parseID("ee12747f95379e453d0468944351097f")))
 
 	wantExit(t, addrs, cli.ExitRefused, []string{"load", name}, "the file has 3 values, and the cluster has 0")
 	wantExit(t, addrs, cli.ExitOK, []string{"add", "exported", "7", "7", "7", "--node", "a", "--at", "1795428000"})

@@ -16,6 +16,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -102,7 +105,7 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 		return cli.DirError(err)
 	}
 	defer func() { err = errors.Join(err, found.Close()) }()
-	return a.resubmitMissing(ctx, s, found, salvageCluster{c, a.Timeout, found})
+	return a.resubmitMissing(ctx, s, found, salvageCluster{clienthook.Of(c), a.Timeout, found})
 }
 
 // resubmitMissing lists the data that the cluster lacks, and resubmits it after confirmation.
@@ -154,7 +157,7 @@ func stateFile(dir string) string { return filepath.Join(dir, "group-0", "state.
 
 // salvageCluster adapts a client to the cluster interface that raftfsm.Salvage uses.
 type salvageCluster struct {
-	client  *client.Client
+	client  clienthook.Client
 	timeout time.Duration // applies to each request
 	salvage *raftfsm.Salvage
 }
@@ -170,48 +173,88 @@ func (c salvageCluster) Settled(ctx context.Context, producers []storage.Produce
 	if err != nil {
 		return raftfsm.SettledBatches{}, err
 	}
+
 	known := raftfsm.SettledBatches{
-		ClusterID: got.ClusterID, ClockMs: got.Clock.UnixMilli(), Producers: make(map[storage.ProducerID]storage.ProducerState, len(got.Producers)),
+		ClusterID: got.GetClusterId(), ClockMs: got.GetClockMs(), Producers: make(map[storage.ProducerID]storage.ProducerState),
 	}
-	for id, p := range got.Producers {
-		known.Producers[id] = storage.ProducerState{Low: p.Low, Ahead: p.Ahead, Hashes: p.Hashes}
+	for _, p := range got.GetProducers() {
+		known.Producers[storage.ProducerID(p.GetProducer())] = storage.ProducerState{Low: p.GetLow(), Ahead: p.GetAhead(), Hashes: p.GetHashes()}
 	}
 	return known, nil
 }
 
+// HandIn resubmits a batch under its original producer ID and sequence number, so that it is ingested once even if
+// the producer also resends it.
 func (c salvageCluster) HandIn(ctx context.Context, b *storage.Batch) (map[int]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	batch := client.SalvagedBatch{Producer: b.Producer, Number: b.Seq, SeenMs: b.SeenMs, Hash: b.Hash, Refused: b.Refused, Sketches: c.toSalvagedSketches(b.Deltas)}
-	refused, err := c.client.HandIn(ctx, &batch)
-	if e, ok := errors.AsType[*client.RefusedError](err); ok {
+	result, err := c.client.HandIn(ctx, &dmtv1.Batch{
+		Producer: b.Producer[:], Seq: b.Seq, SeenMs: b.SeenMs,
+		Salvaged: &dmtv1.Salvaged{Hash: b.Hash, Refused: b.Refused}, Entries: c.toEntries(b.Deltas),
+	})
+
+	// An old member is no fault of the batch, so it ends the salvage.
+	if e, ok := errors.AsType[*client.RefusedError](err); ok && e.Reason != api.ReasonMemberTooOld {
 		return nil, &raftfsm.BatchRefusedError{Reason: e.Reason, Message: e.Message}
 	}
-	return refused, err
-}
-
-func (c salvageCluster) toSalvagedSketches(deltas []storage.Delta) []client.SalvagedSketch {
-	list := make([]client.SalvagedSketch, len(deltas))
-	for i, d := range deltas {
-		list[i] = client.SalvagedSketch{Metric: d.Metric, Node: d.Node, Start: d.Start, Width: int64(c.salvage.Width(d.Metric, d.Start)), Sketch: d.Sketch}
+	if err != nil {
+		return nil, err
 	}
-	return list
+
+	// Only the first response identifies the rejected sketches. If it was lost, any of them may be one.
+	refused := reasonsByEntry(result.GetRefused(), len(b.Deltas))
+	if result.GetRefusedCount() > uint64(b.Refused)+uint64(len(refused)) {
+		for i := range b.Deltas {
+			refused[i] = client.ReasonRefused
+		}
+	}
+	return refused, nil
 }
 
 func (c salvageCluster) HandInMarked(ctx context.Context, list []storage.Marked) (raftfsm.MarkedAnswers, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	streams := make([]client.SalvagedStream, len(list))
-	for i, m := range list {
+	request := &dmtv1.HandInStreamsRequest{ClusterId: c.salvage.ClusterID}
+	for _, m := range list {
 		mark := m.Marks[0]
-		streams[i] = client.SalvagedStream{Stream: mark.Key, Before: mark.Before, Memory: mark.Value, Sketches: c.toSalvagedSketches(m.Deltas)}
+		request.Streams = append(request.Streams, &dmtv1.SalvagedStream{
+			Stream: mark.Key[:], Before: mark.Before, Memory: mark.Value, Entries: c.toEntries(m.Deltas),
+		})
 	}
-	got, knownFrom, err := c.client.HandInStreams(ctx, c.salvage.ClusterID, streams)
-	answers := raftfsm.MarkedAnswers{KnownFromMs: knownFrom.UnixMilli(), Answers: make([]raftfsm.MarkedAnswer, len(got))}
-	for i, m := range got {
-		answers.Answers[i] = raftfsm.MarkedAnswer{Counted: m.Counted, Refused: m.Refused, Mark: m.Memory}
+
+	res, err := c.client.HandInStreams(ctx, request)
+	if err != nil {
+		return raftfsm.MarkedAnswers{}, err
 	}
-	return answers, err
+	if len(res.GetStreams()) != len(list) {
+		return raftfsm.MarkedAnswers{}, fmt.Errorf("decode response: got %d results for %d streams", len(res.GetStreams()), len(list))
+	}
+
+	answers := raftfsm.MarkedAnswers{KnownFromMs: res.GetKnownFromMs()}
+	for i, m := range res.GetStreams() {
+		refused := reasonsByEntry(m.GetRefused(), len(list[i].Deltas))
+		answers.Answers = append(answers.Answers, raftfsm.MarkedAnswer{Counted: m.GetCounted(), Refused: refused, Mark: m.GetMemory()})
+	}
+	return answers, nil
+}
+
+func (c salvageCluster) toEntries(deltas []storage.Delta) []*dmtv1.Entry {
+	entries := make([]*dmtv1.Entry, len(deltas))
+	for i, d := range deltas {
+		entries[i] = &dmtv1.Entry{Metric: d.Metric, Node: d.Node, Start: d.Start, Sketch: d.Sketch, WidthS: uint32(c.salvage.Width(d.Metric, d.Start))}
+	}
+	return entries
+}
+
+// reasonsByEntry returns the reason for each rejected one of entryCount entries, keyed by its index.
+func reasonsByEntry(refusals []*dmtv1.Refusal, entryCount int) map[int]string {
+	reasons := make(map[int]string, len(refusals))
+	for _, r := range refusals {
+		if uint64(r.GetEntry()) < uint64(entryCount) {
+			reasons[int(r.GetEntry())] = r.GetReason()
+		}
+	}
+	return reasons
 }
 
 // salvageResult is the JSON report of a salvage. Counts are strings, as in all JSON output.

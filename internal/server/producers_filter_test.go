@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
 func hashedIDs(n int) (ids [][16]byte) {
@@ -39,7 +40,7 @@ func TestFilterProducers_KeepsExactlyTheKnownOnes(t *testing.T) {
 			}
 			registered = total
 
-			got, err := c.Client().FilterProducers(t.Context(), ids[total-40:total+4000])
+			got, err := clienthook.Of(c.Client()).FilterProducers(t.Context(), ids[total-40:total+4000])
 			if err != nil || !slices.Equal(got, ids[total-40:total]) {
 				t.Errorf("FilterProducers among %d = %d IDs, %v, want the 40 known ones", total, len(got), err)
 			}

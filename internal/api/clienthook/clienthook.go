@@ -22,6 +22,12 @@ var Of func(client any) Client
 // system call. It is safe for concurrent use, and never waits for the network.
 var CheckClock func(recorder any)
 
+// MarkLoad stores flags in the cluster, for example to record that load, a *client.Load, is complete. Each flag is a
+// producer ID, which the cluster remembers for a week and Client.Settled lists. No values are ingested.
+//
+// It first waits for the batches in flight. None of the IDs may belong to a load with values.
+var MarkLoad func(ctx context.Context, load any, ids ...[16]byte) error
+
 // Client is a client.Client as this module sees it. All requests have the retries and errors of the exported methods.
 type Client interface {
 	Query(context.Context, window.Query, QueryOptions) (window.Answer, error)
@@ -53,6 +59,19 @@ type Client interface {
 
 	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
 	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
+
+	// Settled returns the sequence numbers that the cluster has processed, for up to 4096 producers. The result
+	// reflects all batches acknowledged before the call, and each of its producer IDs has 16 bytes.
+	Settled(ctx context.Context, producers [][16]byte) (*dmtv1.SettledResponse, error)
+
+	// FilterProducers shortens a list of producers for Settled, at a fraction of its bytes. The result has every ID
+	// that Settled would have listed before the call, and usually no others. It is the whole list if that is short,
+	// or if the member is too busy.
+	FilterProducers(ctx context.Context, producers [][16]byte) ([][16]byte, error)
+
+	// These resubmit what "dmt salvage" has found in the log of a stopped member.
+	HandIn(context.Context, *dmtv1.Batch) (*dmtv1.BatchResult, error)
+	HandInStreams(context.Context, *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error)
 
 	// PlanRemoval returns the span that r would affect now, or its error.
 	PlanRemoval(ctx context.Context, r Removal) (window.Span, error)

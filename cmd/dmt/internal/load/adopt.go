@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -115,7 +116,7 @@ func (l *loader) markLinesAsSent(ctx context.Context, f *loadFile, lastLine int,
 	if err := writeRecord(ctx, load, done, record); err != nil {
 		return err
 	}
-	return load.Mark(ctx, append(f.resumeHintIDs(rowCount), done)...)
+	return clienthook.MarkLoad(ctx, load, append(f.resumeHintIDs(rowCount), done)...)
 }
 
 // hashRowsUpToLine returns the number and the content hash of the rows of f that begin on or before a line.

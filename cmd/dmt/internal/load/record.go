@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
 // The cluster remembers that it has processed a batch, even if it rejected values of that batch. So
@@ -110,10 +111,10 @@ func writeRecord(ctx context.Context, load *client.Load, id [16]byte, r loadReco
 		last = append(last, deriveProducerID(countedID, id))
 	}
 
-	if err := load.Mark(ctx, first...); err != nil {
+	if err := clienthook.MarkLoad(ctx, load, first...); err != nil {
 		return err
 	}
-	return load.Mark(ctx, last...)
+	return clienthook.MarkLoad(ctx, load, last...)
 }
 
 // writeMarker writes one marker. It uses a client.Load of its own, so that it can be called from within a
@@ -123,7 +124,7 @@ func (l *loader) writeMarker(ctx context.Context, marker [16]byte) error {
 	if err != nil {
 		return err
 	}
-	return load.Mark(ctx, marker)
+	return clienthook.MarkLoad(ctx, load, marker)
 }
 
 // valueTally divides the values that a run did not ingest itself, apart from its own identified

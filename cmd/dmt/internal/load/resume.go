@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 )
 
 // contentHash computes the ID of a load from its metric and its parsed rows. Flags affect the ID
@@ -259,7 +260,7 @@ func (l *loader) fetchKnownProducerIDs(ctx context.Context, ids [][16]byte) (map
 	var candidates [][16]byte
 	for chunk := range slices.Chunk(ids, maxFilteredIDs) {
 		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
-		passed, err := l.client.FilterProducers(ctx, chunk)
+		passed, err := clienthook.Of(l.client).FilterProducers(ctx, chunk)
 		cancel()
 		if err != nil {
 			return nil, err
@@ -270,13 +271,13 @@ func (l *loader) fetchKnownProducerIDs(ctx context.Context, ids [][16]byte) (map
 	known := map[[16]byte]bool{}
 	for chunk := range slices.Chunk(candidates, maxSettledIDs) {
 		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
-		settled, err := l.client.Settled(ctx, chunk)
+		settled, err := clienthook.Of(l.client).Settled(ctx, chunk)
 		cancel()
 		if err != nil {
 			return nil, err
 		}
-		for id := range settled.Producers {
-			known[id] = true
+		for _, p := range settled.GetProducers() {
+			known[[16]byte(p.GetProducer())] = true
 		}
 	}
 	return known, nil

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -235,14 +236,14 @@ func (s *partSender) sendPart(ctx context.Context, part plannedRowRange) error {
 		part.record.isTracked = true
 		markers = append(markers, deriveProducerID(trackedID, part.id))
 	}
-	if err := load.Mark(ctx, markers...); err != nil {
+	if err := clienthook.MarkLoad(ctx, load, markers...); err != nil {
 		return err
 	}
 
 	skippedValues, err := s.sendRows(ctx, load, part)
 	if err != nil {
 		// Collect the results of the batches in flight, because they may identify rejected rows.
-		_ = load.Mark(ctx) // err is the first failure
+		_ = clienthook.MarkLoad(ctx, load) // err is the first failure
 	}
 
 	st := load.Stats()
@@ -306,12 +307,12 @@ func (s *partSender) recordPart(ctx context.Context, load *client.Load, part pla
 		// The bits of this number would mix with those of an earlier load.
 		err = writeRecord(ctx, load, done, loadRecord{hasRejections: true})
 	case record.isTracked:
-		err = load.Mark(ctx, deriveProducerID(reloadedID, done))
+		err = clienthook.MarkLoad(ctx, load, deriveProducerID(reloadedID, done))
 	}
 	if err != nil {
 		return err
 	}
-	return load.Mark(ctx, part.markerIDsAfterSend...)
+	return clienthook.MarkLoad(ctx, load, part.markerIDsAfterSend...)
 }
 
 func (l *loader) addRow(ctx context.Context, load *client.Load, r datafile.Row) error {
