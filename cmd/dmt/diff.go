@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -32,7 +31,6 @@ type diffArgs struct {
 	current, base                   dmtv1.QueryRequest
 	quantile                        float64
 	offset, readLevel, maxStaleness string
-	usesOldOffset                   bool // --base-offset was spelled --offset
 }
 
 func newDiffCmd(s cli.Streams) *cobra.Command {
@@ -59,11 +57,6 @@ docs/querying.md describes the JSON output.`,
 		Args: oneOrTwoMetrics,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.current.Metric, a.base.Metric = args[0], args[len(args)-1]
-
-			// Without another metric or node, the offset can only be meant for the base.
-			if len(args) > 1 || len(a.base.Nodes) > 0 {
-				a.warnOldOffset(s.Err)
-			}
 			return runDiff(cmd.Context(), s, a)
 		},
 	}
@@ -84,38 +77,15 @@ func (a *diffArgs) flags(cmd *cobra.Command) {
 	querycmd.WindowFlags(cmd, &a.Times, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	a.PeriodVar(cmd, &r.Period)
 	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
-	a.aliasOffset(cmd)
 	a.BaseWindowVars(cmd, &a.base.From, &a.base.To)
 	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "node name or `glob` for the base; may be repeated")
 	a.quantile = 0.5
 	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")
-	cli.AliasFlag(cmd, "quantiles", "quantile")
 	querycmd.VoteFlags(cmd, r)
 	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxStaleness)
 	a.RequestFlags.Flags(cmd)
 	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
-}
-
-// aliasOffset accepts --offset for --base-offset, and records its use.
-func (a *diffArgs) aliasOffset(cmd *cobra.Command) {
-	cli.AliasFlag(cmd, "offset", "base-offset")
-
-	normalise := cmd.Flags().GetNormalizeFunc()
-	cmd.Flags().SetNormalizeFunc(func(f *pflag.FlagSet, name string) pflag.NormalizedName {
-		if name == "offset" {
-			a.usesOldOffset = true
-		}
-		return normalise(f, name)
-	})
-}
-
-// warnOldOffset warns of --offset, which moves the window itself in other commands.
-func (a *diffArgs) warnOldOffset(to io.Writer) {
-	if a.usesOldOffset && a.offset != "" {
-		cli.Notef(to, `warning: --offset moves the base here, and not the window as in "dmt query": `+
-			"write --base-offset, or choose an earlier window with --from and --to")
-	}
 }
 
 func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {

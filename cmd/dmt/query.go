@@ -84,7 +84,6 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	querycmd.OffsetFlags(cmd, &a.request.Exclude, &a.request.Offset)
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
 	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`: 0 to 1, or forms like p99 or 99%")
-	cli.AliasFlag(cmd, "quantiles", "quantile")
 	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one result per combination of values of these `labels`")
 	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`, or per calendar week, month, quarter or year")
 	f.StringVar(&a.request.Range, "range", "", "with --step: compute each result over this `duration`, ending with the step")

@@ -33,7 +33,11 @@ func AsUsage(cmd *cobra.Command) {
 }
 
 // FlagError converts a flag parsing error to a UsageError.
-func FlagError(_ *cobra.Command, err error) error {
+func FlagError(cmd *cobra.Command, err error) error {
+	unknown, isUnknown := errors.AsType[*pflag.NotExistError](err)
+	if isUnknown && unknown.GetSpecifiedName() == "offset" && cmd.Flags().Lookup("base-offset") != nil {
+		return Usagef("%w: move the base with --base-offset, or choose an earlier window with --from and --to", err)
+	}
 	if invalid := (*pflag.InvalidValueError)(nil); errors.As(err, &invalid) {
 		err = flagerr.Errorf(invalid.GetFlag().Name, "%w", flagErrorCause(err))
 	}

@@ -128,11 +128,6 @@ func ApplyDefaults(cmd *cobra.Command, args []string, stderr io.Writer) error {
 	flags.VisitAll(func(f *pflag.Flag) {
 		name, kind := envName(f.Name), flagEnvPolicies[f.Name]
 		text := os.Getenv(name)
-		for _, old := range f.Annotations[oldNames] {
-			if text == "" {
-				name, text = envName(old), os.Getenv(envName(old))
-			}
-		}
 		if text == "" || f.Name == "help" || given.overrides(f.Name) {
 			return
 		}

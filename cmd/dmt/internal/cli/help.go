@@ -43,8 +43,7 @@ func FlagHelp(cmd *cobra.Command, width int) string {
 func describeFlags(all *pflag.FlagSet, names []string, width int) string {
 	var chosen pflag.FlagSet
 	for _, name := range names {
-		// Lookup also finds a flag by an alias, such as --base-offset by --offset.
-		if f := all.Lookup(name); f != nil && f.Name == name {
+		if f := all.Lookup(name); f != nil {
 			chosen.AddFlag(f)
 		}
 	}

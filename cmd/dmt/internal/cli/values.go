@@ -69,23 +69,6 @@ func addChoiceFlagWithShorthand(cmd *cobra.Command, p *string, name, short, usag
 	Must(cmd.RegisterFlagCompletionFunc(name, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// AliasFlag lets a renamed flag keep its old name as an alias, on the command line and in the
-// environment.
-func AliasFlag(cmd *cobra.Command, old, name string) {
-	f := cmd.Flags()
-	before := f.GetNormalizeFunc()
-	f.SetNormalizeFunc(func(f *pflag.FlagSet, given string) pflag.NormalizedName {
-		if given == old {
-			given = name
-		}
-		return before(f, given)
-	})
-	Must(f.SetAnnotation(name, oldNames, append(f.Lookup(name).Annotations[oldNames], old)))
-}
-
-// oldNames is the key of the flag annotation that lists a flag's former names.
-const oldNames = "old names"
-
 // SizeVar adds a flag with a number of bytes, such as 500MiB or 2GB.
 func SizeVar(f *pflag.FlagSet, p *int64, name string, value int64, usage string) {
 	*p = value

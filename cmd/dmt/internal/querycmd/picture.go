@@ -48,7 +48,6 @@ type Picture struct {
 func (p *Picture) Flags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&p.Save, "save", "", "write an image to this `file` (.svg or .png), or SVG to stdout with -")
-	cli.AliasFlag(cmd, "out", "save")
 	cli.ChoiceVar(cmd, &p.Scale, "scale", "scale of the value axis", "auto", "linear", "log")
 	f.IntVar(&p.width, "width", 0, "width in columns (default: the terminal's, or 80), or in SVG pixels (default 900; doubled for PNG)")
 	height := "image height in SVG pixels (default 360)"
@@ -60,6 +59,10 @@ func (p *Picture) Flags(cmd *cobra.Command) {
 
 // Check validates the flags and sets the default width.
 func (p *Picture) Check(s cli.Streams) error {
+	if p.Save == "" && !p.Data && os.Getenv("DMT_OUT") != "" {
+		return cli.Usagef("DMT_OUT is set, but no image would be saved: set DMT_SAVE instead, or unset DMT_OUT")
+	}
+
 	switch ext := strings.ToLower(filepath.Ext(p.Save)); {
 	case p.Save == "", p.Save == "-", ext == ".svg", ext == ".png":
 	default:

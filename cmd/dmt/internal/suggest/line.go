@@ -84,14 +84,12 @@ func (l *commandLine) parseFlag(word string) (arg flagArg, flag *pflag.Flag) {
 	return arg, flag
 }
 
-// accepts reports whether the command has a flag of this name, and not only an alias.
+// accepts reports whether the command has a flag of this name.
 func (l *commandLine) accepts(name string) bool {
 	if l.cmd.Name() == "heatmap" && !l.isByTime && (name == "by" || name == "quantile") { // these serve only its week
 		return false
 	}
-
-	flag := l.cmd.Flags().Lookup(name)
-	return flag != nil && flag.Name == name
+	return l.cmd.Flags().Lookup(name) != nil
 }
 
 func (l *commandLine) has(names ...string) bool {
