@@ -64,7 +64,7 @@ func (a *Args) DeclareFlags(cmd *cobra.Command) {
 	f.StringVar(&a.fileOptions.Decimal, "decimal", "", "decimal `separator`: point or comma")
 	f.StringVar(&a.fileOptions.TimeFormat, "time-format", "", "time `format`, if it cannot be detected: "+datafile.TimeFormats)
 	f.StringVar(&a.timeZone, "tz", "local", "time `zone` for timestamps without one: local, UTC, Europe/Berlin, +01:00")
-	f.StringVar(&a.fileOptions.Encoding, "encoding", "", "character `encoding`, such as windows-1252 (default: UTF-8 or UTF-16)")
+	f.StringVar(&a.fileOptions.Encoding, "encoding", "", "character `encoding`, such as windows-1252 (default: UTF-8, or that of a byte order mark)")
 	f.BoolVar(&a.dryRun, "check", false, "validate the files without ingesting them; needs no cluster")
 	f.BoolVar(&a.loadAgain, "again", false, "ingest rows even if they were loaded before")
 	f.BoolVar(&a.judgeNew, "judge-new-rows", false, "base the exit code only on the rows that no earlier load has seen")
