@@ -129,18 +129,16 @@ func (f *fakeSource) Read(_ context.Context, selectors []source.Selector, span w
 
 // countingCluster replays each request, and knows no seams. It fails unless each series moves backwards in time.
 type countingCluster struct {
-	mu           sync.Mutex
-	plan         dmtv1.PlanImportResponse
-	filledTo     map[string]int64
-	requests     int
-	isDowngraded bool
-	series       []*dmtv1.ImportSeries // of the last request
+	mu       sync.Mutex
+	plan     dmtv1.PlanImportResponse
+	filledTo map[string]int64
+	requests int
+	series   []*dmtv1.ImportSeries // of the last request
 }
 
 func (c *countingCluster) PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.plan.HasRuns = !c.isDowngraded
 	c.plan.NodeLabel = remotewrite.DefaultNodeLabel
 	c.plan.ReplicaLabels = remotewrite.DefaultReplicaLabels()
 	c.plan.BaseWidthS = cmp.Or(c.plan.BaseWidthS, 10)

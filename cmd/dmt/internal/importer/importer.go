@@ -155,9 +155,6 @@ type nameImport struct {
 	requests   chan *dmtv1.ImportRequest
 }
 
-// fillsHoles reports whether the leader lists stored runs. That of 0.7.0 only fills the time before them.
-func (n *nameImport) fillsHoles() bool { return len(n.keptFromByWidth) > 0 }
-
 // run reads, converts and sends at the same time. After an error of the source, the finished requests are still sent.
 func (n *nameImport) run(ctx context.Context, onProgress func(share float64)) (err error) {
 	if err := n.histogram.probeErr; err != nil {

@@ -410,12 +410,6 @@ func TestRun_GoesOnAfterAnErrorOfTheSource(t *testing.T) {
 	if want := "import a: find its type: broken\nimport b: broken"; fmt.Sprint(err) != want || len(r.Names) != 1 || r.Names[0].Values != 60 {
 		t.Errorf("Run = %+v, %v; want the values of c, and %q", r.Names, err, want)
 	}
-
-	o := optionsFor(t, from)
-	o.Cluster = &countingCluster{plan: dmtv1.PlanImportResponse{KeptFromByWidth: map[int64]int64{10: 0}}, isDowngraded: true}
-	if _, err := Run(t.Context(), o); strings.Count(fmt.Sprint(err), "older release") != 1 {
-		t.Errorf("Run after a downgrade = %v, want one error", err)
-	}
 }
 
 func TestRun_LooksBackInPartsIfTheSourceIsSlow(t *testing.T) {

@@ -42,7 +42,7 @@ func (s *site) dryRunWithAndWithoutMoves(name string, from, to time.Duration) (w
 	return with, mustRun(s.t, o).Names[0].Values
 }
 
-// clusterWithoutMoves reports no run that may end with coarse values, like a leader of 0.8.0.
+// clusterWithoutMoves reports no run that may end with coarse values, so that an import takes every run for live.
 type clusterWithoutMoves struct{ Cluster }
 
 func (c clusterWithoutMoves) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {

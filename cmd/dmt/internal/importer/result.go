@@ -24,7 +24,7 @@ type NameResult struct {
 	Name                      string // as the source spells it
 	Series                    uint64 // in the source; estimated above maxExactSeries
 	Points, Values, DiskBytes uint64
-	Span                      window.Span // of the stored points; empty with a leader of 0.7.0
+	Span                      window.Span // of the stored points
 	LacksLiveData             bool
 
 	// Outcomes lists the points that were left out or are in doubt. Points is 0 for those that were not read.

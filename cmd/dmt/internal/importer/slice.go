@@ -78,7 +78,7 @@ type stream struct {
 
 	unthinned spanset.Set // all scrapes of this time are kept
 	layouts   []*dmtv1.ImportLayout
-	examined  *dmtv1.ImportSeries // shared by the streams of a series; nil with a leader of 0.7.0
+	examined  *dmtv1.ImportSeries // shared by the streams of a series; nil if its runs are unknown
 }
 
 // totals returns the chunks that have the total of each scrape.

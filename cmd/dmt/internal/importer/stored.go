@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"slices"
 
 	"github.com/prometheus/prometheus/model/labels"
@@ -66,7 +65,7 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		if byHash[st.hash] == nil {
 			byHash[st.hash] = &dmtv1.SourceSeries{Metric: string(st.Metric), Node: st.Node}
 			hashes = binary.BigEndian.AppendUint64(hashes, st.hash)
-			if !n.isPlanned[st.hash] && n.fillsHoles() {
+			if !n.isPlanned[st.hash] {
 				n.isPlanned[st.hash] = true
 				unplanned = append(unplanned, byHash[st.hash])
 			}
@@ -83,9 +82,6 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		plan, err := n.Cluster.PlanImport(ctx, &dmtv1.PlanImportRequest{Name: s.name, From: n.span.From, To: n.span.To, SeriesHashes: hashes, Series: series})
 		if err != nil {
 			return err
-		}
-		if !plan.GetHasRuns() {
-			return errors.New("an older release has become the leader; run the import again")
 		}
 		for _, run := range plan.GetRuns() {
 			x := series[run.GetSeries()]
@@ -337,7 +333,7 @@ func (n *nameImport) examineNode(ctx context.Context, s *slice, node string, d *
 	}
 
 	for _, st := range s.byNode[node] {
-		if !n.isPlanned[st.hash] && n.fillsHoles() {
+		if !n.isPlanned[st.hash] {
 			n.isPlanned[st.hash] = false
 		}
 		for _, r := range n.runs[st.hash] {

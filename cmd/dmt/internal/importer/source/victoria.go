@@ -82,7 +82,7 @@ func (s *Source) export(ctx context.Context, selectors []Selector, span window.S
 	})
 }
 
-// formatMatcher escapes a label name with backslashes, because older releases reject the quoted names of PromQL.
+// formatMatcher escapes a label name with backslashes, because some releases of VictoriaMetrics reject the quoted names of PromQL.
 func formatMatcher(m *labels.Matcher) string {
 	var name strings.Builder
 	for i, r := range m.Name {
@@ -114,7 +114,7 @@ func decodeExport(r io.Reader, visit func(Series) error) error {
 //
 //	{"metric":{"__name__":"x_sum","job":"shop"},"values":[1.5,null],"timestamps":[1700000000000,1700000015000]}
 //
-// Older releases write NaN and Inf without quotes, so the line need not be valid JSON.
+// Some releases of VictoriaMetrics write NaN and Inf without quotes, so the line need not be valid JSON.
 func decodeExportLine(line string) (s Series, _ error) {
 	var metric map[string]string
 	if err := json.Unmarshal([]byte(gjson.Get(line, "metric").Raw), &metric); err != nil {
