@@ -99,7 +99,7 @@ func (c *Client) Compact(ctx context.Context) (Compaction, error) {
 }
 
 // CompactWithProgress is Compact. While the member works, it calls progress every few seconds with the size of
-// the copy so far, or with -1 if the member is too old to report that. progress may be nil.
+// the copy so far. progress may be nil.
 func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBytes int64)) (Compaction, error) {
 	target := c.conn.members.firstConfigured
 	for run := uint64(0); ; {
@@ -118,11 +118,7 @@ func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBy
 		}
 		run = r.GetRun()
 
-		switch {
-		case progress == nil:
-		case r.BytesCopied == nil:
-			progress(-1)
-		default:
+		if progress != nil {
 			progress(r.GetBytesCopied())
 		}
 	}

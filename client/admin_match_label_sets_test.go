@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestMatchListedLabelSets_CountsForAnOlderMember(t *testing.T) {
+func TestMatchListedLabelSets_CountsForAGateway(t *testing.T) {
 	list := []*dmtv1.MetricInfo{{Metric: `m{env="prod"}`}}
 	want := window.LabelSetMatch{Visible: window.LabelSetCount{Matched: 7, Total: 8}, Labels: []string{"env", "i"}}
 	for i := range 7 {

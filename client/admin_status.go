@@ -172,14 +172,9 @@ func (c internalClient) Status(ctx context.Context) (*dmtv1.StatusResponse, erro
 // other clusters. While that cluster does not respond, WriteStatus retries, and finally returns
 // ErrUnavailable. If a gateway accepts no writes, it returns a *RefusedError.
 func (c *Client) WriteStatus(ctx context.Context) (*Status, error) {
-	return c.fetchStatusWithFailover(ctx, api.ContactWrites)
-}
-
-// fetchStatusWithFailover also asks the member in use, whose address the client may have learned.
-func (c *Client) fetchStatusWithFailover(ctx context.Context, contact string) (*Status, error) {
 	r, err := callUnaryFunc(ctx, c, func(ctx context.Context, inUse *member) (*dmtv1.StatusResponse, error) {
-		res, err := c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse, contact)
-		if err == nil && contact == api.ContactWrites {
+		res, err := c.conn.fetchStatusFromAnyMember(ctx, c.conn.members.firstConfigured, inUse, api.ContactWrites)
+		if err == nil {
 			err = writeClusterError(res)
 		}
 		return res, err

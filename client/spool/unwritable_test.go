@@ -30,7 +30,7 @@ func failOpensForWriting(t *testing.T, cause error) (restore func()) {
 	return restore
 }
 
-// checkLocked fails the test unless the spool is locked, also against bolt.Open, which earlier releases use.
+// checkLocked fails the test unless the spool is locked, also against a plain bolt.Open.
 func checkLocked(t *testing.T, dir string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

@@ -113,10 +113,8 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 		a.NotePeriod(s.Err, period, changes.Span)
 		querycmd.WarnSenders(s.Err, changes.Warnings)
 
-		// A result without disruptions must not pass for a healthy system.
-		if len(changes.Failed) == 0 {
-			cli.Notef(s.Err, "the member is too old to search for stopped or failing services: upgrade all members")
-		} else if a.Format == "csv" && len(changes.Disruptions) > 0 {
+		// Output without the disruptions must not pass for a healthy system.
+		if a.Format == "csv" && len(changes.Disruptions) > 0 {
 			cli.Notef(s.Err, "some services have stopped or are failing, which CSV does not list: use --json or the table")
 		}
 

@@ -41,8 +41,8 @@ startup if more than half of it is free. The reported sizes omit the unwritten e
 file, so "ls -l" may show about 16 MiB more.
 
 With --dir, compact works on a stopped member and also compacts its Raft log, which
-cannot be done online. Like "dmt serve", it migrates a directory of 0.1.0 or
-0.2.0; that release cannot use the directory afterwards.`,
+cannot be done online. Like "dmt serve", it migrates a directory of an older
+layout; the release that wrote it cannot use it afterwards.`,
 		Example: "  dmt compact --all\n  dmt compact --addr 127.0.0.1:7171\n  dmt compact --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runCompact(cmd.Context(), s, a) },
@@ -173,15 +173,11 @@ func compactMember(ctx context.Context, s cli.Streams, a *compactArgs, addr stri
 	return done, nil
 }
 
-// compactionReporter returns a callback that reports a change in the size of the copy as progress. A member of
-// an earlier release does not send the size, so each of its responses counts.
+// compactionReporter returns a callback that reports a change in the size of the copy as progress.
 func compactionReporter(op *cli.Operation, addr string) func(copiedBytes int64) {
 	var previous int64
 	return func(copiedBytes int64) {
-		switch {
-		case copiedBytes < 0:
-			op.Report(addr, "compacting")
-		case copiedBytes != previous:
+		if copiedBytes != previous {
 			op.Report(addr, cli.Size(copiedBytes)+" copied")
 		}
 		previous = copiedBytes

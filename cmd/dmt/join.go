@@ -70,7 +70,7 @@ func (a *joinArgs) fetchServerStatus(ctx context.Context) (*dmtv1.StatusResponse
 		return nil, fmt.Errorf("%w: the server at %s does not respond: %w", client.ErrUnavailable, a.server, err)
 	}
 	if st.GetUuid() == "" {
-		return nil, cli.Failuref("the server at %s is too old to join; upgrade it first", a.server)
+		return nil, cli.Failuref("the server at %s has no data directory, and may be a gateway: name one that runs \"dmt serve\"", a.server)
 	}
 	return st, nil
 }

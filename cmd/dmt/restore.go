@@ -45,8 +45,8 @@ by them, and rejects it beside its original, whose values it would count twice.
 Every page and record of the backup is verified first. If the backup is corrupt or DIR
 already contains a member, nothing is changed. To finish an interrupted restore, repeat
 the command; if DIR was empty before, no member can start there until then. A backup
-of 0.1.0 or 0.2.0 is not modified, but DIR gets the current layout, which that
-release cannot open.
+of an older layout is not modified, but DIR gets the current layout, which the release
+that wrote the backup cannot open.
 
 With --stdin, the backup is read from a pipe. A truncated stream is always rejected.
 --stall-timeout begins with the first byte, because "dmt backup --stdout" verifies the

@@ -55,7 +55,7 @@ func (r *sloReport) judge(ctx context.Context, c slo.Cluster) error {
 
 	for _, result := range r.answer.Results {
 		if len(result.Counts) != 1 {
-			return fmt.Errorf("the cluster returned %d counts instead of 1; it may be running an older version", len(result.Counts))
+			return fmt.Errorf("decode response: got %d counts, want 1", len(result.Counts))
 		}
 	}
 

@@ -59,7 +59,6 @@ func TestCompact_WaitsWhileTheCopyGrows(t *testing.T) {
 			}
 		}
 		f("working", func(poll int64) int64 { return poll / 10 }, "<nil>")
-		f("old", func(int64) int64 { return -1 }, "<nil>")
 		f("hung", func(int64) int64 { return 1 << 20 }, "no progress for 1m (hung: 1.0 MiB copied)")
 	})
 }

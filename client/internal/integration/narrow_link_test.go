@@ -193,7 +193,7 @@ func TestNarrowLink_BacklogDrains(t *testing.T) {
 		b.closeAndKillLeader(c, 60)
 	})
 
-	// A fast link leaves batches of the full size in the spool, as earlier releases do.
+	// A fast link leaves batches of the full size in the spool.
 	f("spool", 1, func(b *backlog) {
 		dir, fast := b.TempDir(), &memnet.Link{BytesPerSecond: 1 << 30}
 		first := b.newClient(fast, dir)

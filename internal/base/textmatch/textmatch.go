@@ -2,5 +2,5 @@
 // these carry their facts in types and fields, so that their wording can change. A test in
 // internal/testing/style enforces that.
 //
-// There are two excuses, each with a file: older releases, and libraries that offer no type.
+// There are two excuses: a prefix that a message repeats from its fields or packages, and a library that offers no type.
 package textmatch

@@ -14,7 +14,7 @@ const (
 	maxAgeDays = 3650
 
 	// labelSetsPerCount is the number of past label sets that one query counts, unless a single day has more. A
-	// baseline of version 0.4.0 rejects a query of 262,144. A smaller value takes more queries.
+	// larger value needs more query memory. A smaller value takes more queries.
 	labelSetsPerCount = 100_000
 
 	// generationsWithCheckpoints is the number of daily roll-outs whose streams a member remembers: those of a

@@ -124,7 +124,7 @@ func quarantineNote(o *cli.Output, quarantines int) string {
 // WarnUnits prints a warning if a result merges values of different units.
 func WarnUnits(to io.Writer, answer window.Answer) { warnOfMixedUnits(to, MixedUnits(answer)) }
 
-// WarnAllUnits is WarnUnits for a result of one group. An older cluster sets only conflicting.
+// WarnAllUnits is WarnUnits for a result of one group.
 func WarnAllUnits(to io.Writer, metric window.Metric, all, conflicting []string) {
 	WarnUnits(to, window.Answer{Metric: metric, Units: conflicting, Results: []window.Result{{Units: all}}})
 }
