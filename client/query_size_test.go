@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -24,7 +25,8 @@ func (l *oversizedLister) Do(r *http.Request) (*http.Response, error) {
 
 	l.calls.Add(1)
 	body := io.NopCloser(bytes.NewReader(make([]byte, api.MaxResponseBytes+1)))
-	return &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/proto"}}, Body: body}, nil
+	header := http.Header{"Content-Type": {"application/proto"}, release.Header: {release.Current}}
+	return &http.Response{StatusCode: http.StatusOK, Header: header, Body: body}, nil
 }
 
 func TestMetrics_OversizedResponseIsNotRetried(t *testing.T) {

@@ -58,7 +58,7 @@ func TestAttempt_EndsEarlyWithoutALeader(t *testing.T) {
 	})
 }
 
-func TestAttempt_StaleReadNeedsNoLeaderAtAnOlderMember(t *testing.T) {
+func TestAttempt_StaleReadNeedsNoLeaderWithoutProgressHeaders(t *testing.T) {
 	t.Parallel()
 	testenv.InFakeTime(t, func(t *testing.T) {
 		cluster := startCluster(t, 3)
