@@ -165,6 +165,8 @@ func TestRelease_AsksOnlyWhenNecessary(t *testing.T) {
 			}
 		}
 
+		c.Recorder("n", RecorderOptions{}).AddInt("m", 1)
+		flush(t, c) // the response has no header
 		f("a read from a current member", read, 0)
 		f("a command after it", command, 0)
 		time.Sleep(releaseLifetime)
