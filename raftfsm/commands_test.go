@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -139,7 +140,7 @@ func TestSetClock_AfterWrongClocks(t *testing.T) {
 			if err := m.running().Store().WaitApplied(t.Context(), index); err != nil {
 				t.Fatal(err)
 			}
-			infos, _, err := m.running().Store().Metrics(t.Context())
+			infos, _, err := m.running().Store().Metrics(t.Context(), nil, storage.Filter{})
 			if err != nil || len(infos) != 1 || infos[0].Count != seq {
 				t.Errorf("%s: %v, %v, want %d values", m.id, infos, err, seq)
 			}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -226,7 +227,7 @@ func (s *sim) checkEnd() {
 		if err := s.retired.checkCounts(m.running(), nil, s.scale(5*time.Second)); err != nil {
 			s.fail("member %s at the end: %w", m.id, err)
 		}
-		if _, _, err := m.running().Store().Nodes(context.Background(), simDeleted); !errors.Is(err, window.ErrUnknownMetric) {
+		if _, _, err := m.running().Store().Nodes(context.Background(), simDeleted, federation.Grid{}); !errors.Is(err, window.ErrUnknownMetric) {
 			s.fail("member %s still knows the deleted metric: %v", m.id, err)
 		}
 		counts, err := simQueryCounts(m.running(), window.Linearizable, s.scale(5*time.Second))
@@ -374,7 +375,7 @@ func simRowsEqual(rows map[simRow][]byte, want map[simRow]*sketch.Sketch) error 
 
 // simCountersEqual compares the per-node value counters with want.
 func simCountersEqual(db *storage.DB, want map[string]uint64) error {
-	nodes, _, err := db.Nodes(context.Background(), "m")
+	nodes, _, err := db.Nodes(context.Background(), "m", federation.Grid{})
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -70,7 +71,7 @@ func simMarksAgree(db *storage.DB) error {
 	if err != nil {
 		return err
 	}
-	nodes, _, err := db.Nodes(context.Background(), simMarked)
+	nodes, _, err := db.Nodes(context.Background(), simMarked, federation.Grid{})
 	if errors.Is(err, window.ErrUnknownMetric) && count == 0 {
 		return nil
 	}

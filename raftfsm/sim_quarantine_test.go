@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -85,7 +86,7 @@ func simReleased(db *storage.DB) error {
 	counters := make(map[window.Metric]map[storage.NodeInfo]bool)
 	for metric := range rows {
 		counters[metric] = make(map[storage.NodeInfo]bool)
-		nodes, _, err := db.Nodes(context.Background(), metric)
+		nodes, _, err := db.Nodes(context.Background(), metric, federation.Grid{})
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -87,7 +88,7 @@ func (s *sim) runLostHistory(rnd *rand.Rand) {
 		if err := s.checkStream(db, lastPoint); err != nil {
 			s.fail("member %s after the return of %s: %w", m.id, outsider.id, err)
 		}
-		if _, _, err := db.Nodes(context.Background(), simDeleted); !errors.Is(err, window.ErrUnknownMetric) {
+		if _, _, err := db.Nodes(context.Background(), simDeleted, federation.Grid{}); !errors.Is(err, window.ErrUnknownMetric) {
 			s.fail("member %s knows the deleted metric after the return of %s: %v", m.id, outsider.id, err)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -119,7 +120,7 @@ func (s *sim) relay(rnd *rand.Rand, stop <-chan struct{}) {
 
 // checkStream checks the count of the stream, and that every acknowledged report is stored.
 func (s *sim) checkStream(db *storage.DB, lastPoint uint64) error {
-	nodes, _, err := db.Nodes(context.Background(), simStreamed)
+	nodes, _, err := db.Nodes(context.Background(), simStreamed, federation.Grid{})
 	if err != nil || len(nodes) != 1 || nodes[0].Count != 2*lastPoint {
 		return fmt.Errorf("the stream has the nodes %+v, %v, want one with %d values", nodes, err, 2*lastPoint)
 	}

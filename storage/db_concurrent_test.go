@@ -56,7 +56,7 @@ func TestQuery_IsConsistentUnderLoad(t *testing.T) {
 	wg.Go(func() {
 		for stop.Err() == nil {
 			before := applied.Load()
-			infos, index, err := db.Metrics(ctx)
+			infos, index, err := db.Metrics(ctx, nil, Filter{})
 			if err != nil {
 				t.Errorf("Metrics: %v", err)
 				return

@@ -17,12 +17,9 @@ import (
 //
 // It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
-func (db *DB) Sketches(ctx context.Context, q window.Query, onPart func([]Row) error) (index uint64, err error) {
-	return db.SketchesOnGrid(ctx, q, federation.Grid{}, onPart)
-}
-
-// SketchesOnGrid is Sketches for this module's gateway; see federation.Options.Grid.
-func (db *DB) SketchesOnGrid(ctx context.Context, q window.Query, grid federation.Grid, onPart func([]Row) error) (index uint64, err error) {
+//
+// grid is as in federation.Options.Grid.
+func (db *DB) Sketches(ctx context.Context, q window.Query, grid federation.Grid, onPart func([]Row) error) (index uint64, err error) {
 	if err := checkExportWindow(q); err != nil {
 		return 0, err
 	}

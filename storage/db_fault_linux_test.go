@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -95,8 +96,8 @@ func wantAllMethodsFail(t *testing.T, db *DB) {
 	t.Helper()
 	_, apply := db.Apply(batches(4, 4000))
 	_, query := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m"}))
-	_, _, metrics := db.Metrics(ctx)
-	_, _, nodes := db.Nodes(ctx, "m")
+	_, _, metrics := db.Metrics(ctx, nil, Filter{})
+	_, _, nodes := db.Nodes(ctx, "m", federation.Grid{})
 	_, walk := db.Walk(ctx, func(Row) error { return nil })
 	_, _, hash := db.Hash(ctx)
 	_, _, _, stream := db.OpenStream(ctx)

@@ -48,7 +48,7 @@ func TestExpiry_FreedPagesAreReused(t *testing.T) {
 	if n := countOf(t, db); n != 3*80*360*2 {
 		t.Errorf("%d values are left, want the two hours that are kept", n)
 	}
-	if infos, _, err := db.Metrics(ctx); err != nil || infos[0].Count != 12*360*80*3 || infos[0].Buckets != 12*360 {
+	if infos, _, err := db.Metrics(ctx, nil, Filter{}); err != nil || infos[0].Count != 12*360*80*3 || infos[0].Buckets != 12*360 {
 		t.Errorf("Metrics = %+v, %v, want everything that was ever counted", infos, err)
 	}
 }

@@ -14,20 +14,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Metrics returns every metric that has an unexpired row, sorted by name, and the applied index of
-// the list. The counters include expired values and their nodes. It reads no sketches.
-func (db *DB) Metrics(ctx context.Context) ([]MetricInfo, uint64, error) {
-	return db.listMetrics(ctx, Filter{}, nil)
-}
-
-// MetricsOf returns the metrics that match a selector and have an unexpired row, sorted by name,
-// and the applied index of the list. The list is empty if nothing matches.
-func (db *DB) MetricsOf(ctx context.Context, sel window.Selector) ([]MetricInfo, uint64, error) {
-	return db.SelectMetrics(ctx, &sel, Filter{})
-}
-
-// SelectMetrics is MetricsOf for this module's server, or Metrics if sel is nil. f may have only Awaits and Grid.
-func (db *DB) SelectMetrics(ctx context.Context, sel *window.Selector, f Filter) ([]MetricInfo, uint64, error) {
+// Metrics returns the metrics that match a selector and have an unexpired row, sorted by name, and the
+// applied index of the list. A nil selector matches all. f may have only Awaits and Grid. The counters
+// include expired values and their nodes. It reads no sketches.
+func (db *DB) Metrics(ctx context.Context, sel *window.Selector, f Filter) ([]MetricInfo, uint64, error) {
 	if sel == nil {
 		return db.listMetrics(ctx, f, nil)
 	}
@@ -62,36 +52,25 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector
 	return list.infos, list.index, nil
 }
 
-// FirstMetrics returns the first metrics in alphabetical order; the argument most limits their
-// number. It also returns the total number of metrics per name. It reads only the counters of the
-// returned metrics, so it is fast enough for search-as-you-type with 100,000 metrics.
-func (db *DB) FirstMetrics(ctx context.Context, most int) (first []MetricInfo, all map[string]int, err error) {
-	return db.firstMetrics(ctx, most, Filter{})
-}
-
-// SearchMetrics is FirstMetrics for this module's server. A limit of 0 lists all metrics. f may have only Names,
-// Awaits and Grid. match, if not nil, is a further condition, for which each past label set is loaded.
+// SearchMetrics returns the first metrics in alphabetical order, and the total number of metrics per name.
+// It reads only the counters of the returned metrics, so it is fast enough for search-as-you-type with
+// 100,000 metrics. A limit of 0 lists all.
+//
+// f may have only Names, Awaits and Grid. match, if not nil, is a further condition, for which each past
+// label set is loaded.
 func (db *DB) SearchMetrics(ctx context.Context, limit int, f Filter, match func(window.Metric) bool) ([]MetricInfo, map[string]int, error) {
 	f.matchMetric = match
+	counts := make(map[string]int)
 	if limit > 0 {
-		return db.firstMetrics(ctx, limit, f)
+		first, err := runListing(ctx, db, f, func(l *listingEvaluator) ([]MetricInfo, error) { return l.listFirstMetrics(limit, counts) })
+		return first, counts, err
 	}
 
 	list, _, err := db.listMetrics(ctx, f, nil)
-	counts := make(map[string]int)
 	for _, m := range list {
 		counts[m.Metric.Name()]++
 	}
 	return list, counts, err
-}
-
-func (db *DB) firstMetrics(ctx context.Context, most int, f Filter) (first []MetricInfo, all map[string]int, err error) {
-	all = make(map[string]int)
-	err = db.withListingEvaluator(ctx, f, func(l *listingEvaluator) (err error) {
-		first, err = l.listFirstMetrics(most, all)
-		return err
-	})
-	return first, all, err
 }
 
 // Nodes returns the nodes that have unexpired rows of the metric, sorted by ID, and the applied
@@ -100,12 +79,9 @@ func (db *DB) firstMetrics(ctx context.Context, most int, f Filter) (first []Met
 // name may be any selector. The result includes all metrics that it matches, and sums each node's
 // counters over them. NodeInfo.Buckets may therefore count a bucket more than once. It is capped at
 // the number of buckets in the node's span.
-func (db *DB) Nodes(ctx context.Context, name window.Metric) ([]NodeInfo, uint64, error) {
-	return db.NodesOnGrid(ctx, name, federation.Grid{})
-}
-
-// NodesOnGrid is Nodes for this module's gateway; see Filter.Grid.
-func (db *DB) NodesOnGrid(ctx context.Context, name window.Metric, grid federation.Grid) ([]NodeInfo, uint64, error) {
+//
+// grid is as in Filter.Grid.
+func (db *DB) Nodes(ctx context.Context, name window.Metric, grid federation.Grid) ([]NodeInfo, uint64, error) {
 	sel, err := window.ParseSelector(string(name))
 	if err != nil {
 		return nil, 0, err
@@ -179,14 +155,9 @@ func (db *DB) FirstValue(ctx context.Context, f Filter) (int64, error) {
 	return first, err
 }
 
-// ExpiredNames returns the sorted names that may have lost values of an absolute span, because their fleet rows have
-// expired. Unlike other listings, it includes names without any values left.
-func (db *DB) ExpiredNames(ctx context.Context, span window.Span) ([]string, error) {
-	return db.SearchExpiredNames(ctx, Filter{Span: span})
-}
-
-// SearchExpiredNames is ExpiredNames with a filter, for this module's server.
-func (db *DB) SearchExpiredNames(ctx context.Context, f Filter) ([]string, error) {
+// ExpiredNames returns the sorted names that may have lost values of the absolute span f.Span, because their fleet
+// rows have expired. Unlike other listings, it includes names without any values left.
+func (db *DB) ExpiredNames(ctx context.Context, f Filter) ([]string, error) {
 	return runListing(ctx, db, f, func(l *listingEvaluator) ([]string, error) { return l.listExpiredNames(f.Span) })
 }
 

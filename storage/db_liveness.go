@@ -22,13 +22,9 @@ func (db *DB) NeededReports(list []SeriesReport) []SeriesReport {
 // ConfirmGaps decides which deltas follow a gap, before the leader proposes them. Each write holds
 // one stream's deltas and ascending reports, with GapSeconds reaching back to the stream's
 // previous checkpoint. ConfirmGaps shortens GapSeconds in place to the time for which the series
-// was silent. It sets 0 if that silence was short or is usual for the series.
-func (db *DB) ConfirmGaps(ctx context.Context, list []Marked) error {
-	return db.ConfirmStreamGaps(ctx, list, make([]metricstream.Pace, len(list)))
-}
-
-// ConfirmStreamGaps is like ConfirmGaps, given the pace of each write's stream. It is for dmt's own server.
-func (db *DB) ConfirmStreamGaps(ctx context.Context, list []Marked, paces []metricstream.Pace) error {
+// was silent. It sets 0 if that silence was short or is usual for the series. paces holds the
+// pace of each write's stream.
+func (db *DB) ConfirmGaps(ctx context.Context, list []Marked, paces []metricstream.Pace) error {
 	db.mu.RLock()
 	series := db.findSilentSeries(list)
 	db.mu.RUnlock()

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -50,11 +51,11 @@ func BenchmarkMillion(b *testing.B) {
 		})
 	}
 	run("outliers", func() (int, error) {
-		o, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(b, window.Query{Metric: "latency_us", Span: spanOf(0, 20)}), Top: 10})
+		o, err := outliersOf(db, window.OutliersQuery{Query: checkedQuery(b, window.Query{Metric: "latency_us", Span: spanOf(0, 20)}), Top: 10})
 		return o.Ranked, err
 	})
 	run("nodes", func() (int, error) {
-		infos, _, err := db.Nodes(ctx, "latency_us")
+		infos, _, err := db.Nodes(ctx, "latency_us", federation.Grid{})
 		return len(infos), err
 	})
 }

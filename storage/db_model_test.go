@@ -234,7 +234,7 @@ func (m *machine) restart() {
 func (m *machine) check() {
 	m.checkRows()
 	got := make(map[ProducerID]ProducerState)
-	m.db.Producers(func(id ProducerID, s ProducerState) { got[id] = s })
+	m.db.Books().Producers(func(id ProducerID, s ProducerState) { got[id] = s })
 	for id, resolved := range m.model.settled {
 		s := got[id]
 		numbers := slices.Sorted(maps.Keys(resolved))

@@ -89,7 +89,7 @@ func TestBooks_AgreeWithApply(t *testing.T) {
 		}
 	}
 	want, got := map[ProducerID]ProducerState{}, map[ProducerID]ProducerState{}
-	db.Producers(func(id ProducerID, p ProducerState) { want[id] = p })
+	db.Books().Producers(func(id ProducerID, p ProducerState) { want[id] = p })
 	books.Producers(func(id ProducerID, p ProducerState) { got[id] = p })
 	if !reflect.DeepEqual(got, want) || len(want) == 0 {
 		t.Errorf("seed %d: producers %v, want %v", seed, got, want)

@@ -36,13 +36,7 @@ func (db *DB) QueryParts(ctx context.Context, q window.Query, form evaluate.Form
 // nodes.
 //
 // It holds one encoded sketch per node, up to 128 MiB in all.
-func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (window.Outliers, error) {
-	ranking, err := db.RankNodes(ctx, q)
-	return ranking.WithList(), err
-}
-
-// RankNodes is Outliers for this module's server, which may ask for all nodes.
-func (db *DB) RankNodes(ctx context.Context, q window.OutliersQuery) (evaluate.Ranking, error) {
+func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (evaluate.Ranking, error) {
 	var finder outlierFinder
 	byNode := q.Query
 	byNode.ByNode = true

@@ -14,6 +14,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
@@ -177,8 +178,8 @@ func TestRebuild_DerivesRecordsFromTheirCopies(t *testing.T) {
 		if got := mustQuery(t, rebuilt, window.Query{Metric: "m"}); !slices.Equal(kinds, want) || got.Count() != 240 {
 			t.Errorf("%s: %d values and the losses %v, want 240 and %v", table, got.Count(), kinds, want)
 		}
-		nodes, _, _ := rebuilt.Nodes(ctx, "m")
-		wantNodes, _, _ := db.Nodes(ctx, "m")
+		nodes, _, _ := rebuilt.Nodes(ctx, "m", federation.Grid{})
+		wantNodes, _, _ := db.Nodes(ctx, "m", federation.Grid{})
 		if want == nil && (hashOf(t, rebuilt) != hashOf(t, db) || !reflect.DeepEqual(nodes, wantNodes)) {
 			t.Errorf("%s: the content has changed", table)
 		}

@@ -17,6 +17,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -96,10 +97,10 @@ func readAll(path string) (a readResults, err error) {
 		}
 		a.queries = append(a.queries, answer)
 	}
-	if a.metrics, _, err = db.Metrics(ctx); err != nil {
+	if a.metrics, _, err = db.Metrics(ctx, nil, Filter{}); err != nil {
 		return a, err
 	}
-	if a.nodes, _, err = db.Nodes(ctx, name); err != nil {
+	if a.nodes, _, err = db.Nodes(ctx, name, federation.Grid{}); err != nil {
 		return a, err
 	}
 	var ok bool
@@ -435,7 +436,7 @@ func TestOpen_CountsTheSeriesAfterDamagedOnes(t *testing.T) {
 	if got := db.CensusAt(1).Series; got != 2 {
 		t.Errorf("%d active series, want the 2 of the intact metric", got)
 	}
-	if first, all, err := db.FirstMetrics(ctx, 10); err != nil || len(first) != 2 || len(all) != 2 {
-		t.Errorf("FirstMetrics = %v, %v, %v, want both metrics", first, all, err)
+	if first, all, err := db.SearchMetrics(ctx, 10, Filter{}, nil); err != nil || len(first) != 2 || len(all) != 2 {
+		t.Errorf("SearchMetrics = %v, %v, %v, want both metrics", first, all, err)
 	}
 }

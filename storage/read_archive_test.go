@@ -142,24 +142,24 @@ func TestUnmatchedNodes_SearchesOnceForAllNames(t *testing.T) {
 func TestMetrics_RefusesTooManyPastLabelSets(t *testing.T) {
 	t.Parallel()
 	f := ageFleet(t, 3)
-	all, _, err := f.plain.Metrics(ctx)
+	all, _, err := f.plain.Metrics(ctx, nil, Filter{})
 	if err != nil {
 		t.Fatal(err)
 	}
 
 	const bytesEach = pastMetricBytes
 	f.db.archiveMemoryBytes = int64(len(all)) * bytesEach
-	if got, _, err := f.db.Metrics(ctx); len(got) != len(all) || err != nil {
+	if got, _, err := f.db.Metrics(ctx, nil, Filter{}); len(got) != len(all) || err != nil {
 		t.Errorf("Metrics within the limit = %d metrics, %v, want %d", len(got), err, len(all))
 	}
 
 	f.db.archiveMemoryBytes = int64(len(all)/2) * bytesEach
-	_, _, err = f.db.Metrics(ctx)
+	_, _, err = f.db.Metrics(ctx, nil, Filter{})
 	if input, ok := errors.AsType[*window.InputError](err); !ok || input.Reason != window.ReasonTooMany {
 		t.Errorf("Metrics beyond the limit = %v, want the reason too_many", err)
 	}
-	if got, _, err := f.db.MetricsOf(ctx, parseSelector(`lat{job="j1",*}`)); len(got) == 0 || err != nil {
-		t.Errorf("MetricsOf a job = %d metrics, %v, want some", len(got), err)
+	if got, _, err := f.db.Metrics(ctx, new(parseSelector(`lat{job="j1",*}`)), Filter{}); len(got) == 0 || err != nil {
+		t.Errorf("Metrics a job = %d metrics, %v, want some", len(got), err)
 	}
 }
 

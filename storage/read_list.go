@@ -104,7 +104,7 @@ func (l *listingEvaluator) hasUnexpiredValues(row *rows.MetricRow) bool {
 	return row.Count > 0 && row.Last >= l.snapshotState.oldestRetainedTime(fleetRows)
 }
 
-// listFirstMetrics implements DB.FirstMetrics. It counts all metrics in countsByName.
+// listFirstMetrics implements DB.SearchMetrics. It counts all metrics in countsByName.
 func (l *listingEvaluator) listFirstMetrics(most int, countsByName map[string]int) ([]MetricInfo, error) {
 	chosen := &firstMetricsChooser{limit: most}
 	err := l.eachFamily(nil, func(f *familyLister) error {

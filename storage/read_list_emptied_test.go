@@ -21,7 +21,7 @@ func TestSearchMetrics_KeepsToTheVisibleNames(t *testing.T) {
 	}
 }
 
-func TestFirstMetrics_SkipsEmptiedLabelSets(t *testing.T) {
+func TestSearchMetrics_SkipsEmptiedLabelSets(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0,
 		newDelta("by_node", "a", 0, 1), newDelta("by_time", "a", 0, 1),
@@ -32,13 +32,13 @@ func TestFirstMetrics_SkipsEmptiedLabelSets(t *testing.T) {
 	mustDelete(t, db, deletion(4, 1000, "by_time", window.Span{From: 0, To: 10}))
 	mustDelete(t, db, deletion(5, 1000, "partly", allTime, "a"))
 
-	first, all, err := db.FirstMetrics(ctx, 1)
+	first, all, err := db.SearchMetrics(ctx, 1, Filter{}, nil)
 	if err != nil || len(all) != 1 || all["partly"] != 1 || len(first) != 1 || first[0].Metric != "partly" {
-		t.Errorf("FirstMetrics = %v of %v, %v, want only the metric partly", first, all, err)
+		t.Errorf("SearchMetrics = %v of %v, %v, want only the metric partly", first, all, err)
 	}
 }
 
-func TestFirstMetrics_ListsAMetricThatHasOnlyReleasedValues(t *testing.T) {
+func TestSearchMetrics_ListsAMetricThatHasOnlyReleasedValues(t *testing.T) {
 	t.Parallel()
 	db := newStepsDB(t, 0)
 	for _, e := range []*Entry{
@@ -53,7 +53,7 @@ func TestFirstMetrics_ListsAMetricThatHasOnlyReleasedValues(t *testing.T) {
 		}
 	}
 
-	if first, all, err := db.FirstMetrics(ctx, 5); len(first) != 1 || all["n"] != 1 || err != nil {
-		t.Errorf("FirstMetrics = %v, %v, %v, want n", first, all, err)
+	if first, all, err := db.SearchMetrics(ctx, 5, Filter{}, nil); len(first) != 1 || all["n"] != 1 || err != nil {
+		t.Errorf("SearchMetrics = %v, %v, %v, want n", first, all, err)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -30,7 +31,7 @@ type bruteLists struct {
 // time of all series.
 func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, f Filter, label string) (bruteLists, error) {
 	want := bruteLists{Names: map[string][]string{}}
-	infos, _, err := db.Metrics(ctx)
+	infos, _, err := db.Metrics(ctx, nil, Filter{})
 	if err != nil {
 		return want, err
 	}
@@ -42,7 +43,7 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 			continue
 		}
 		// exclude other resource labels
-		nodes, _, err := db.Nodes(visibleMetrics(ctx, func(other window.Metric) bool { return other == m }), m)
+		nodes, _, err := db.Nodes(visibleMetrics(ctx, func(other window.Metric) bool { return other == m }), m, federation.Grid{})
 		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 			return want, err
 		}
@@ -138,10 +139,10 @@ func compareListings(db *DB, random *rand.Rand, live map[seriesName][]window.Spa
 		return fmt.Errorf("listings of names %q, labels of %s, span %v, node condition %v, label %s, limit %d\n got %q\nwant %q",
 			f.Names, sel, f.Span, f.Node != nil, label, limit, got, want)
 	}
-	all, _, err := db.Metrics(ctx)
-	some, _, errOf := db.MetricsOf(ctx, sel)
+	all, _, err := db.Metrics(ctx, nil, Filter{})
+	some, _, errOf := db.Metrics(ctx, &sel, Filter{})
 	if all = slices.DeleteFunc(all, func(m MetricInfo) bool { return !sel.Match(m.Metric) }); !slices.Equal(some, all) {
-		return fmt.Errorf("MetricsOf(%s) = %v, want %v", sel, some, all)
+		return fmt.Errorf("Metrics(%s) = %v, want %v", sel, some, all)
 	}
 	return errors.Join(err, errOf)
 }

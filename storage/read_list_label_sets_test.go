@@ -39,16 +39,16 @@ func TestMatchLabelSets_CountsArchivedOnesLikeTheList(t *testing.T) {
 	t.Parallel()
 	f := ageFleetAtFormat9(t, window.StandardTiers(), 1, 3)
 	f.removeInSteps(deletion(0, 0, "lat{*}", allTime, podName(0, 2)))
-	before, _, err := f.db.MetricsOf(ctx, parseSelector("lat{*}"))
+	before, _, err := f.db.Metrics(ctx, new(parseSelector("lat{*}")), Filter{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.removeInSteps(quarantine(0, 0, false, "lat{*}", allTime, podName(1, 1)))
 	f.archiveAll()
 
-	all, _, err := f.db.MetricsOf(ctx, parseSelector("lat{*}"))
+	all, _, err := f.db.Metrics(ctx, new(parseSelector("lat{*}")), Filter{})
 	if err != nil || f.db.Stats().ArchivedMetrics == 0 {
-		t.Fatalf("MetricsOf: %v, with %d archived metrics", err, f.db.Stats().ArchivedMetrics)
+		t.Fatalf("Metrics: %v, with %d archived metrics", err, f.db.Stats().ArchivedMetrics)
 	}
 
 	for _, text := range []window.Metric{"lat{*}", `lat{job!="j1"}`, all[0].Metric, "lat"} {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -156,7 +157,7 @@ func TestCalendar_IsRejectedByReadsWithoutGaps(t *testing.T) {
 	f.ingest(newDelta("lat", "a", f.at(0, 0), 1))
 
 	q := checkedQuery(t, window.Query{Metric: "lat", Hours: []string{"Mon"}})
-	_, exportErr := f.Sketches(ctx, q, func([]Row) error { return nil })
+	_, exportErr := f.Sketches(ctx, q, federation.Grid{}, func([]Row) error { return nil })
 	listed := WindowsQuery{Name: "lat", Windows: []window.Span{spanOf(f.at(1, 0), f.today)}, Query: q}
 	windowsErr := f.QueryWindows(ctx, listed, func(WindowsPart) error { return nil })
 	for _, err := range []error{exportErr, windowsErr} {
@@ -166,7 +167,7 @@ func TestCalendar_IsRejectedByReadsWithoutGaps(t *testing.T) {
 	}
 
 	q = checkedQuery(t, window.Query{Metric: "lat", Except: []window.Span{spanOf(f.at(1, 0), f.today)}})
-	_, err := f.Sketches(ctx, q, func([]Row) error { return nil })
+	_, err := f.Sketches(ctx, q, federation.Grid{}, func([]Row) error { return nil })
 	if in, ok := errors.AsType[*window.InputError](err); !ok || in.Field != "except" {
 		t.Errorf("an export with an exception gave %v, want an error in the field except", err)
 	}
@@ -334,7 +335,7 @@ func TestWeekParts_NeedBucketsThatFit(t *testing.T) {
 	}
 	q := window.Query{Metric: "lat", ByHour: true}
 	f.wantRejection(q, f.at(40, 0), "these parts of the week work")
-	if _, err := f.Sketches(ctx, checkedQuery(t, q), func([]Row) error { return nil }); err != nil {
+	if _, err := f.Sketches(ctx, checkedQuery(t, q), federation.Grid{}, func([]Row) error { return nil }); err != nil {
 		t.Errorf("Sketches = %v, want it to ignore the parts", err)
 	}
 

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -36,7 +37,7 @@ func sameSketches(t failer, db *DB, q window.Query) {
 	slices.SortFunc(want, func(a, b Row) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Bucket.Start, b.Bucket.Start), cmp.Compare(a.Node, b.Node))
 	})
-	at, err := db.Sketches(ctx, q, func(part []Row) error { got = append(got, part...); return nil })
+	at, err := db.Sketches(ctx, q, federation.Grid{}, func(part []Row) error { got = append(got, part...); return nil })
 	same := slices.EqualFunc(got, want, func(a, b Row) bool {
 		return a.Metric == b.Metric && a.Node == b.Node && a.Bucket == b.Bucket && string(a.Sketch) == string(b.Sketch)
 	})
@@ -53,7 +54,7 @@ func TestSketches_CoarseTimes(t *testing.T) {
 	f := func(metric window.Metric, want ...window.Width) {
 		t.Helper()
 		var got []window.Width
-		_, err := db.Sketches(ctx, checkedQuery(t, window.Query{Metric: metric, Span: window.Span{From: 7205, To: 7206}}), func(part []Row) error {
+		_, err := db.Sketches(ctx, checkedQuery(t, window.Query{Metric: metric, Span: window.Span{From: 7205, To: 7206}}), federation.Grid{}, func(part []Row) error {
 			for _, r := range part {
 				got = append(got, r.Bucket.Width)
 			}
@@ -90,7 +91,7 @@ func TestSketches_WidenALocalMonth(t *testing.T) {
 
 	exported := 0
 	q := checkedQuery(t, window.Query{Metric: "m", Period: window.CalendarPeriod(first.Format("2006-01")), Zone: window.ZoneOf(zone)})
-	_, err := db.Sketches(ctx, q, func(part []Row) error {
+	_, err := db.Sketches(ctx, q, federation.Grid{}, func(part []Row) error {
 		exported += len(part)
 		return nil
 	})

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -55,7 +54,7 @@ func (m *tierMachine) outliers(q window.Query) {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	got, err := m.db.Outliers(context.Background(), o)
+	got, err := outliersOf(m.db, o)
 	if errors.Is(err, window.ErrUnknownMetric) {
 		return
 	}
@@ -102,7 +101,7 @@ func TestOutliers_WithoutMatchesTheOtherNodes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := db.Outliers(ctx, o)
+		got, err := outliersOf(db, o)
 		if err != nil || len(got.List) != nodes || got.Span != spanOf(0, 20) {
 			t.Fatalf("Outliers: %d nodes over %v, %v", len(got.List), got.Span, err)
 		}
@@ -127,11 +126,11 @@ func TestOutliers_WithoutMatchesTheOtherNodes(t *testing.T) {
 	check()
 	mustFlush(t, db)
 	check()
-	none, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "m", Span: spanOf(100, 200)}), Top: 1})
+	none, err := outliersOf(db, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "m", Span: spanOf(100, 200)}), Top: 1})
 	if err != nil || none.Nodes != 0 || len(none.List) != 0 {
 		t.Errorf("Outliers without data: %+v, %v", none, err)
 	}
-	if _, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "x"}), Top: 1}); !errors.Is(err, window.ErrUnknownMetric) {
+	if _, err := outliersOf(db, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "x"}), Top: 1}); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("Outliers of an unknown metric: %v", err)
 	}
 }
@@ -140,9 +139,15 @@ func TestOutliers_ReportsDamage(t *testing.T) {
 	path := damageFixture(t)
 	editRow(t, path, rows.Key{Start: 10, Metric: 0, Node: 3}, flipBit(encode(1)))
 	db := mustOpen(t, path, manualFlush(t))
-	_, err := db.Outliers(ctx, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "m", Span: spanOf(0, 20)}), Top: 1})
+	_, err := outliersOf(db, window.OutliersQuery{Query: checkedQuery(t, window.Query{Metric: "m", Span: spanOf(0, 20)}), Top: 1})
 	var damaged *DamagedError
 	if !errors.As(err, &damaged) || !strings.Contains(err.Error(), `node "node-3", bucket 10s@1970-01-01T00:00:10Z`) {
 		t.Errorf("Outliers = %v, want a DamagedError that names the row", err)
 	}
+}
+
+// outliersOf returns the ranking of db.Outliers with its list.
+func outliersOf(db *DB, q window.OutliersQuery) (window.Outliers, error) {
+	ranking, err := db.Outliers(ctx, q)
+	return ranking.WithList(), err
 }

@@ -201,7 +201,7 @@ func TestSketches_FastConsumerEarnsALongerPause(t *testing.T) {
 		db := manyNodesDB(t, manualFlush(t), nodes)
 
 		rows, partsAfterPause := 0, 0
-		_, err := db.Sketches(ctx, checkedQuery(t, window.Query{Metric: "m"}), func(part []Row) error {
+		_, err := db.Sketches(ctx, checkedQuery(t, window.Query{Metric: "m"}), federation.Grid{}, func(part []Row) error {
 			if rows >= rowsBeforePause {
 				partsAfterPause++
 			} else if rows+len(part) >= rowsBeforePause {

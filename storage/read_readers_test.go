@@ -15,6 +15,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -283,7 +284,7 @@ func startStalledExport(t *testing.T, db *DB) (finish func() error) {
 	resume, ended := make(chan struct{}), make(chan error)
 	q := checkedQuery(t, window.Query{Metric: "wide"})
 	go func() {
-		_, err := db.Sketches(ctx, q, func([]Row) error { <-resume; return nil })
+		_, err := db.Sketches(ctx, q, federation.Grid{}, func([]Row) error { <-resume; return nil })
 		ended <- err
 	}()
 	synctest.Wait()

@@ -3,6 +3,7 @@ package storage
 import (
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -27,14 +28,14 @@ func TestView_FlushBetweenItsSteps(t *testing.T) {
 			return mustQuery(t, db, window.Query{Metric: "m", ByNode: true}).Count()
 		},
 		"metrics": func(t *testing.T, db *DB) uint64 {
-			infos, _, err := db.Metrics(ctx)
+			infos, _, err := db.Metrics(ctx, nil, Filter{})
 			if err != nil || len(infos) != 1 {
 				t.Fatalf("Metrics = %v, %v", infos, err)
 			}
 			return infos[0].Count
 		},
 		"nodes": func(t *testing.T, db *DB) uint64 {
-			infos, _, err := db.Nodes(ctx, "m")
+			infos, _, err := db.Nodes(ctx, "m", federation.Grid{})
 			if err != nil || len(infos) != 1 {
 				t.Fatalf("Nodes = %v, %v", infos, err)
 			}

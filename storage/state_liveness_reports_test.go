@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -31,9 +32,9 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 		db.report(fmt.Sprintf(`idle{i="%d"}`, i), "idle", false, 900)
 	}
 	db.checkAcrossRestart(func() {
-		metrics, _, err := db.Metrics(ctx)
-		_, names, firstErr := db.FirstMetrics(ctx, 10)
-		nodes, _, nodesErr := db.Nodes(ctx, "m")
+		metrics, _, err := db.Metrics(ctx, nil, Filter{})
+		_, names, firstErr := db.SearchMetrics(ctx, 10, Filter{}, nil)
+		nodes, _, nodesErr := db.Nodes(ctx, "m", federation.Grid{})
 		if err := errors.Join(err, firstErr, nodesErr); err != nil || len(metrics) != 1 || len(names) != 1 || len(nodes) != 1 {
 			t.Errorf("metrics %v, names %v, nodes %v, %v, want one of each", metrics, names, nodes, err)
 		}

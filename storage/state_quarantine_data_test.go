@@ -45,7 +45,7 @@ func TestQuarantine_RealData(t *testing.T) {
 			}
 		}
 		index, _ := c.db.Applied()
-		metrics, _, err := c.db.Metrics(ctx)
+		metrics, _, err := c.db.Metrics(ctx, nil, Filter{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -107,7 +107,7 @@ func TestQuarantine_HiddenMetricsAreNotListed(t *testing.T) {
 	if got := db.Census(); got != before {
 		t.Errorf("Census = %+v, want %+v", got, before)
 	}
-	infos, _, err := db.Metrics(ctx)
+	infos, _, err := db.Metrics(ctx, nil, Filter{})
 	if err != nil || len(infos) != 1 || infos[0].Metric != `m{a="1"}` || infos[0].Count != 1 {
 		t.Errorf("Metrics = %v, %v, want the one with a value left", infos, err)
 	}

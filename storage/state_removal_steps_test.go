@@ -342,7 +342,7 @@ func TestRemovalSteps_FileThatIsReadOnlyNamesTheCause(t *testing.T) {
 	if got, err := db.count(ctx, "n"); got != 1 || err != nil {
 		t.Errorf("count of another name = %d, %v, want 1", got, err)
 	}
-	if got, _, err := db.Metrics(ctx); len(got) != 2 || err != nil || db.Stats().RemovalBacklog == 0 {
+	if got, _, err := db.Metrics(ctx, nil, Filter{}); len(got) != 2 || err != nil || db.Stats().RemovalBacklog == 0 {
 		t.Errorf("Metrics = %+v, %v with the backlog %d, want both metrics and a backlog", got, err, db.Stats().RemovalBacklog)
 	}
 }

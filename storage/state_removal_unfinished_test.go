@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -258,8 +259,8 @@ func TestRemovalSteps_KeepLateValuesOfExpiredBuckets(t *testing.T) {
 			}
 		}
 
-		got, _, err := rebuilt.Nodes(ctx, "n")
-		want, _, wantErr := db.Nodes(ctx, "n")
+		got, _, err := rebuilt.Nodes(ctx, "n", federation.Grid{})
+		want, _, wantErr := db.Nodes(ctx, "n", federation.Grid{})
 		if err := errors.Join(err, wantErr); !slices.Equal(got, want) || err != nil {
 			t.Errorf("after the rebuild, Nodes = %+v, %v, want %+v", got, err, want)
 		}

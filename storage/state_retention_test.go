@@ -172,10 +172,10 @@ func TestRetentionRule_ListingsFollowEachName(t *testing.T) {
 
 	for name, wantDays := range map[string]int{"debug": 2, "orders": 10} {
 		only := Filter{Names: []string{name}}
-		metrics, _, metricsErr := f.MetricsOf(ctx, parseSelector(window.Metric(name+"{*}")))
+		metrics, _, metricsErr := f.Metrics(ctx, new(parseSelector(window.Metric(name+"{*}"))), Filter{})
 		live, liveErr := f.LiveGroups(ctx, only, []string{"pod"}, false)
 		first, firstErr := f.FirstValue(ctx, only)
-		_, counts, countsErr := f.FirstMetrics(ctx, 1)
+		_, counts, countsErr := f.SearchMetrics(ctx, 1, Filter{}, nil)
 
 		got := []int{len(metrics), len(live), int((f.today-first)/secondsPerDay) + 1, counts[name]}
 		if err := errors.Join(metricsErr, liveErr, firstErr, countsErr); err != nil || !slices.Equal(got, slices.Repeat([]int{wantDays}, 4)) {
@@ -339,7 +339,7 @@ func TestRetentionRule_AnyScheduleGivesTheSameState(t *testing.T) {
 
 		f.maintenanceRowsPerTx = defaultRowsPerTx
 		f.settle()
-		metrics, _, err := f.Metrics(ctx)
+		metrics, _, err := f.Metrics(ctx, nil, Filter{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -464,7 +464,7 @@ func TestRetentionRule_RebuildRemembersExpiredValues(t *testing.T) {
 	if _, err := Rebuild(ctx, streamTo(t, f.DB), path); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := mustOpen(t, path, manualFlush(t)).ExpiredNames(ctx, spanOf(0, f.today)); !slices.Equal(got, []string{"debug"}) || err != nil {
+	if got, err := mustOpen(t, path, manualFlush(t)).ExpiredNames(ctx, Filter{Span: spanOf(0, f.today)}); !slices.Equal(got, []string{"debug"}) || err != nil {
 		t.Errorf("ExpiredNames = %q, %v, want debug", got, err)
 	}
 }

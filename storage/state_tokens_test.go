@@ -67,11 +67,11 @@ func TestVisible_HidesMetrics(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 1000, batch(1, 1, 0, newDelta(`lat{a="1"}`, "n1", 10, 1), newDelta(`lat{a="2"}`, "n1", 10, 2), newDelta("salary", "n1", 10, 3))))
 	ctx := visibleMetrics(ctx, func(m window.Metric) bool { return m == `lat{a="1"}` })
-	list, _, err := db.Metrics(ctx)
+	list, _, err := db.Metrics(ctx, nil, Filter{})
 	if err != nil || len(list) != 1 || list[0].Metric != `lat{a="1"}` {
 		t.Errorf("metrics: %v, %v", list, err)
 	}
-	first, all, err := db.FirstMetrics(ctx, 5)
+	first, all, err := db.SearchMetrics(ctx, 5, Filter{}, nil)
 	if err != nil || all["lat"] != 1 || len(all) != 1 || !slices.Equal(first, list) {
 		t.Errorf("the first metrics: %v of %v, %v", first, all, err)
 	}

@@ -13,7 +13,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -213,7 +215,7 @@ func describeReads(db *DB, r *rand.Rand, days int) map[string][]any {
 
 	write := []Marked{{Deltas: []Delta{newDelta(metric, node, span.From+1800, 1)}}}
 	write[0].Deltas[0].GapSeconds = 1790
-	note("ConfirmGaps", db.ConfirmGaps(ctx, write), write[0].Deltas[0].GapSeconds)
+	note("ConfirmGaps", db.ConfirmGaps(ctx, write, make([]metricstream.Pace, len(write))), write[0].Deltas[0].GapSeconds)
 
 	hash, _, err := db.Hash(ctx)
 	note("Hash", hash, err)
@@ -250,17 +252,17 @@ func describeQueries(db *DB, q window.Query, span window.Span, note func(string,
 	note("Query", a, completeness, err)
 
 	var exported []Row
-	_, err = db.Sketches(ctx, q, func(part []Row) error {
+	_, err = db.Sketches(ctx, q, federation.Grid{}, func(part []Row) error {
 		exported = append(exported, part...)
 		return nil
 	})
 	note("Sketches", exported, err)
 
 	sel := parseSelector(q.Metric)
-	nodes, _, err := db.Nodes(ctx, q.Metric)
+	nodes, _, err := db.Nodes(ctx, q.Metric, federation.Grid{})
 	note("Nodes", nodes, err)
-	metrics, _, err := db.MetricsOf(ctx, sel)
-	note("MetricsOf", metrics, err)
+	metrics, _, err := db.Metrics(ctx, &sel, Filter{})
+	note("Metrics", metrics, err)
 
 	var numbers []string
 	x := WindowsQuery{Name: sel.Name(), Windows: []window.Span{span, {From: span.To, To: span.To + day}}, Query: q}
@@ -368,9 +370,9 @@ func TestArchive_AnswersFromTheCatalogue(t *testing.T) {
 		}
 
 		for _, most := range []int{1, 7, 1000} {
-			note(db.FirstMetrics(ctx, most))
+			note(db.SearchMetrics(ctx, most, Filter{}, nil))
 		}
-		note(db.Metrics(ctx))
+		note(db.Metrics(ctx, nil, Filter{}))
 		note(db.FirstValue(ctx, Filter{Names: []string{"lat"}, Labels: []LabelCondition{match.In("pod", podName(2, 1))}}))
 		note(db.Spellings())
 

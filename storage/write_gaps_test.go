@@ -215,12 +215,7 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 				db.restart()
 			}
 			m.Deltas = append(m.Deltas, gapDelta("m", "n", c.since, c.at+10))
-			var err error
-			if pace == (metricstream.Pace{}) {
-				err = db.ConfirmGaps(ctx, []Marked{m})
-			} else {
-				err = db.ConfirmStreamGaps(ctx, []Marked{m}, []metricstream.Pace{pace})
-			}
+			err := db.ConfirmGaps(ctx, []Marked{m}, []metricstream.Pace{pace})
 			if got := m.Deltas[len(m.Deltas)-1].GapSeconds; err != nil || int64(got) != want {
 				t.Errorf("%s, in %s: GapSeconds = %d, %v, want %d", c.name, where, got, err, want)
 			}

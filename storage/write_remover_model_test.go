@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -341,7 +342,7 @@ func (m *tierMachine) checkLists() {
 			m.t.Fatalf("%s is listed from %d to %d, want %v", id, span.From, span.To-10, ever[id])
 		}
 	}
-	infos, _, err := m.db.Metrics(context.Background())
+	infos, _, err := m.db.Metrics(context.Background(), nil, Filter{})
 	if err != nil {
 		m.t.Fatalf("Metrics: %v", err)
 	}
@@ -369,7 +370,7 @@ func (m *tierMachine) checkNodes(metric window.Metric) {
 			want[f.node] += uint64(len(f.values))
 		}
 	}
-	nodes, _, err := m.db.Nodes(context.Background(), metric)
+	nodes, _, err := m.db.Nodes(context.Background(), metric, federation.Grid{})
 	for _, n := range nodes {
 		got[n.Node] = n.Count
 	}

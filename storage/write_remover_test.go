@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -78,8 +79,8 @@ func TestDelete_EqualsNeverIngested(t *testing.T) {
 			if err != nil || removed.Values != 4 || removed.Rows != 3 || removed.Nodes != 1 || removed.Lost != nil {
 				t.Errorf("%s, clock %d: removed %+v, %v, want 4 values in 3 rows of 1 node", name, clockMs, removed, err)
 			}
-			a, _, err := db.Metrics(ctx)
-			b, _, err2 := never.Metrics(ctx)
+			a, _, err := db.Metrics(ctx, nil, Filter{})
+			b, _, err2 := never.Metrics(ctx, nil, Filter{})
 			if err != nil || err2 != nil || !slices.Equal(a, b) {
 				t.Errorf("%s, clock %d: Metrics = %v, want %v", name, clockMs, a, b)
 			}
@@ -101,14 +102,14 @@ func TestDelete_WholeMetricBecomesUnknown(t *testing.T) {
 	if _, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: "m"})); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("Query of the deleted metric = %v", err)
 	}
-	if _, _, err := db.Nodes(ctx, "m"); !errors.Is(err, window.ErrUnknownMetric) {
+	if _, _, err := db.Nodes(ctx, "m", federation.Grid{}); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("Nodes of the deleted metric = %v", err)
 	}
-	if infos, _, err := db.Metrics(ctx); err != nil || len(infos) != 1 || infos[0].Metric != "n" {
+	if infos, _, err := db.Metrics(ctx, nil, Filter{}); err != nil || len(infos) != 1 || infos[0].Metric != "n" {
 		t.Errorf("Metrics = %v, %v, want n alone", infos, err)
 	}
-	if infos, all, err := db.FirstMetrics(ctx, 1); err != nil || all["n"] != 1 || len(all) != 1 || len(infos) != 1 || infos[0].Metric != "n" {
-		t.Errorf("FirstMetrics = %v of %v, %v, want n alone", infos, all, err)
+	if infos, all, err := db.SearchMetrics(ctx, 1, Filter{}, nil); err != nil || all["n"] != 1 || len(all) != 1 || len(infos) != 1 || infos[0].Metric != "n" {
+		t.Errorf("SearchMetrics = %v of %v, %v, want n alone", infos, all, err)
 	}
 	if got := mustDelete(t, db, deletion(5, 1000, "m", allTime)); got.Values != 0 || got.Rows != 0 {
 		t.Errorf("deleted again: %+v, want nothing", got)

@@ -112,7 +112,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 
 // inspectFile prints a summary of a state file and the list of its metrics.
 func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage.DB, cluster storage.Cluster, state storage.FlushedState) error {
-	stored, _, err := db.Metrics(ctx)
+	stored, _, err := db.Metrics(ctx, nil, storage.Filter{})
 	if err != nil {
 		return backupError(a.file, err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -59,7 +60,7 @@ func TestCrash_AllMembersAtOnceUnderLoad(t *testing.T) {
 		running.Wait()
 		cluster.WaitEqual()
 		for i := range cluster.Len() {
-			nodes, _, err := cluster.Server(i).Node().Store().Nodes(ctx, "m")
+			nodes, _, err := cluster.Server(i).Node().Store().Nodes(ctx, "m", federation.Grid{})
 			if err != nil {
 				t.Fatal(err)
 			}

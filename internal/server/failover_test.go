@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -95,7 +96,7 @@ func TestFailover_EveryAcknowledgedBatchOnceOnEveryMember(t *testing.T) {
 		cluster.WaitEqual()
 		for i := range cluster.Len() {
 			got := make(map[string]uint64)
-			nodes, _, err := cluster.Server(i).Node().Store().Nodes(ctx, "m")
+			nodes, _, err := cluster.Server(i).Node().Store().Nodes(ctx, "m", federation.Grid{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -264,7 +265,7 @@ func TestAddValues_ForwardingRetriesAreDeduplicated(t *testing.T) {
 		}
 		// The pool needs one producer per concurrent request, not one per request.
 		producers := 0
-		cluster.Server(follower).Node().Store().Producers(func(storage.ProducerID, storage.ProducerState) { producers++ })
+		cluster.Server(follower).Node().Store().Books().Producers(func(storage.ProducerID, storage.ProducerState) { producers++ })
 		if producers > 3*4 {
 			t.Errorf("%d producers for 4 callers", producers)
 		}

@@ -93,7 +93,7 @@ type fleetMetric struct{ name, route string }
 func (m *fleetModel) checkCounts(s *server.Server) map[fleetMetric]uint64 {
 	t, want := m.t, m.want
 	t.Helper()
-	infos, _, err := s.Node().Store().Metrics(t.Context())
+	infos, _, err := s.Node().Store().Metrics(t.Context(), nil, storage.Filter{})
 	if err != nil {
 		t.Fatalf("Metrics: %v", err)
 	}

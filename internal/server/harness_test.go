@@ -20,6 +20,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/server"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -177,7 +178,7 @@ func rejectionOf(err error) rejection {
 // storedValueCount returns the total number of values that a member stores.
 func storedValueCount(t testing.TB, s *server.Server) uint64 {
 	t.Helper()
-	infos, _, err := s.Node().Store().Metrics(context.Background())
+	infos, _, err := s.Node().Store().Metrics(context.Background(), nil, storage.Filter{})
 	if err != nil {
 		t.Fatalf("metrics: %v", err)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -125,7 +126,7 @@ func TestSpool_IngestsOnceAcrossClockJumps(t *testing.T) {
 					return c, c.Recorder("n", client.RecorderOptions{})
 				}
 				total := func() uint64 {
-					infos, _, err := cluster.Server(0).Node().Store().Metrics(t.Context())
+					infos, _, err := cluster.Server(0).Node().Store().Metrics(t.Context(), nil, storage.Filter{})
 					if err != nil {
 						t.Fatal(err)
 					}

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // A retry after a lost response neither stores twice nor hides a rejection.
@@ -64,7 +65,7 @@ func TestAddValues_FirstResponseIsLost(t *testing.T) {
 		if err != nil || !res.GetDuplicate() {
 			t.Errorf("AddValues with an id = %v, %v, want a duplicate", res, err)
 		}
-		infos, _, err := srv.Node.Store().Metrics(t.Context())
+		infos, _, err := srv.Node.Store().Metrics(t.Context(), nil, storage.Filter{})
 		if err != nil || len(infos) != 1 || infos[0].Count != 3 {
 			t.Errorf("the cluster has %+v, %v, want 3 values of one metric", infos, err)
 		}

@@ -31,6 +31,6 @@ func DescribeExport(ctx context.Context, db *storage.DB, q window.Query, grid fe
 // without contacting the leader.
 func (r *Reader) ExpiredNames(ctx context.Context, span window.Span, awaits removalwait.Func) ([]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) {
-		return r.raftNode.Store().SearchExpiredNames(ctx, storage.Filter{Span: span, Awaits: awaits})
+		return r.raftNode.Store().ExpiredNames(ctx, storage.Filter{Span: span, Awaits: awaits})
 	})
 }

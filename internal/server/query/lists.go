@@ -50,7 +50,7 @@ func (r *Reader) SelectMetrics(ctx context.Context, f Freshness, s Search) ([]Me
 		if err := r.raftNode.CatchUp(ctx, level); err != nil {
 			return nil, 0, err
 		}
-		return r.raftNode.Store().SelectMetrics(ctx, s.Selector, storage.Filter{Awaits: s.Awaits, Grid: s.Grid})
+		return r.raftNode.Store().Metrics(ctx, s.Selector, storage.Filter{Awaits: s.Awaits, Grid: s.Grid})
 	})
 	return lists.Map(list, ofOneCluster), index, err
 }

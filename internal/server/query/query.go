@@ -319,7 +319,7 @@ func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time
 			return evaluate.Ranking{}, err
 		}
 		q.Top = max(q.Top, minTop)
-		return r.raftNode.Store().RankNodes(ctx, q)
+		return r.raftNode.Store().Outliers(ctx, q)
 	})
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)

@@ -43,5 +43,5 @@ func (rc *Receiver) confirmGaps(ctx context.Context, updates []*streamUpdate) er
 	if len(list) == 0 {
 		return nil
 	}
-	return rc.Node.Store().ConfirmStreamGaps(ctx, list, paces)
+	return rc.Node.Store().ConfirmGaps(ctx, list, paces)
 }

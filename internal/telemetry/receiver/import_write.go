@@ -84,7 +84,7 @@ func (w *importWrite) prepare(ctx context.Context, replayed []*replay.Series) er
 	}
 
 	// The stored live spans lie outside this time, and say nothing about these gaps. So the deltas are named only afterwards.
-	if err := w.rc.Node.Store().ConfirmStreamGaps(ctx, withLeadIn, paces); err != nil {
+	if err := w.rc.Node.Store().ConfirmGaps(ctx, withLeadIn, paces); err != nil {
 		return err
 	}
 	for _, s := range w.series {
