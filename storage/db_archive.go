@@ -157,10 +157,10 @@ func (db *DB) newArchiveConversion(file *boltfile.File) *archiveConversion {
 	}
 }
 
-// maxArchivedMetrics returns how many archived metrics a request may hold, if each needs the given memory.
-func (db *DB) maxArchivedMetrics(bytesEach int64) int {
+// maxArchivedMetrics returns how many archived metrics a list of metrics may hold.
+func (db *DB) maxArchivedMetrics() int {
 	if db.archiveMemoryBytes <= 0 {
 		return math.MaxInt32
 	}
-	return int(min(db.archiveMemoryBytes/bytesEach, math.MaxInt32))
+	return int(min(db.archiveMemoryBytes/pastMetricBytes, math.MaxInt32))
 }

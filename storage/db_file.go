@@ -95,13 +95,6 @@ func (db *DB) findDeletion() *DamagedError {
 	return nil
 }
 
-// HasArchive reports whether the file has an archive.
-func (db *DB) HasArchive() bool {
-	db.mu.RLock()
-	defer db.mu.RUnlock()
-	return db.catalogue.archiveVersion > 0
-}
-
 // FlushedState describes the state file alone, without the unflushed data in the head. A restart
 // would begin from this state. It returns false if nothing has been flushed yet.
 func (db *DB) FlushedState() (FlushedState, bool) {

@@ -269,3 +269,9 @@ func writeSnapshot(db *DB, w io.Writer) (int64, error) {
 func visibleMetrics(ctx context.Context, match func(window.Metric) bool) context.Context {
 	return context.WithValue(ctx, metricVisibilityContextKey{}, metricVisibility{isVisible: match})
 }
+
+func (db *DB) hasArchive() bool {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.catalogue.archiveVersion > 0
+}

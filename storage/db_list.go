@@ -39,7 +39,7 @@ func (db *DB) listMetrics(ctx context.Context, f Filter, closed *window.Selector
 	list := &metricInfoList{closed: closed}
 	err := db.withListingEvaluator(ctx, f, func(l *listingEvaluator) error {
 		list.listingEvaluator = l
-		if err := list.checkSize(db.maxArchivedMetrics(pastMetricBytes)); err != nil {
+		if err := list.checkSize(db.maxArchivedMetrics()); err != nil {
 			return err
 		}
 		return list.eachPart(forEachMetric(list.add))

@@ -54,8 +54,8 @@ type Options struct {
 	// HoldUpgrade keeps a file that has no archive in layout 2. All metrics and nodes that it ever had then stay
 	// in memory. It is for offline tools, which leave the conversion to the member that later runs on the file.
 	HoldUpgrade bool
-	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics, and in one delete,
-	// quarantine or release; see CheckRemovalSize. Zero or less means no limit.
+	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics. Zero or less means
+	// no limit.
 	ArchiveMemoryBytes int64
 	// UntimedConsumers lets the callbacks of Sketches and of streamed queries block for any time. It is for an
 	// owner that ends stalled consumers itself, and calls BoundExports.

@@ -58,27 +58,6 @@ func (r *Removal) Wait(ctx context.Context) (Removed, error) {
 	return c.removed, nil
 }
 
-// CheckRemovalSize returns a *window.InputError if applying a delete, quarantine or release would need
-// more memory for past label sets than Options.ArchiveMemoryBytes. Apply has no such limit, so the leader
-// must check an entry before it logs it. An entry with InSteps needs no such memory.
-func (db *DB) CheckRemovalSize(ctx context.Context, e *Entry) error {
-	d := removalOf(e)
-	if d == nil || e.InSteps || !db.HasArchive() {
-		return nil
-	}
-
-	most := db.maxArchivedMetrics(removalBytesPerMetric)
-	if e.Kind == KindQuarantine && !e.Quarantine.Release {
-		most /= 2
-	}
-
-	err := db.readCatalogue(ctx, func(v *view) error { return findNeedsOfRemoval(ctx, newNeedsFinder(v, new(entryNeeds)), e, most) })
-	if errors.Is(err, errTooManyRecalled) {
-		return tooManyPastLabelSetsError("metric", d.Metric+" covers", most)
-	}
-	return err
-}
-
 // ExceedsMaxQuarantines reports whether a valid entry would be refused now with Removal.Full.
 func (db *DB) ExceedsMaxQuarantines(ctx context.Context, e *Entry) (exceeds bool, err error) {
 	err = db.readCatalogue(ctx, func(v *view) error {

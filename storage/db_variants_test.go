@@ -53,10 +53,7 @@ func TestVariants_QuarantineRules(t *testing.T) {
 	check("quarantine of one service", 6, 1)
 	rule("lat", true)
 	check("wider release", 8, 0)
-	text, err := parseSelector(`lat{job!="cart"}`).Narrow("lat")
-	if err != nil {
-		t.Fatal(err)
-	}
-	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: string(text), Span: allTime}})
-	check("delete of "+string(text), 7, 0)
+	const text = `lat{__res_job=""}`
+	db.apply(Entry{Kind: KindDelete, Deletion: &Deletion{Metric: text, Span: allTime}})
+	check("delete of "+text, 7, 0)
 }

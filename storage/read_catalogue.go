@@ -302,10 +302,10 @@ func (v *view) describeMetric(number uint32) string {
 	return name
 }
 
-func tooManyPastLabelSetsError(field, subject string, most int) error {
+func tooManyPastLabelSetsError(most int) error {
 	return &window.InputError{
-		Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(most),
-		Message: fmt.Sprintf("%s more than %d past label sets, which is all that fit into memory: "+
-			"select fewer by name and labels, or raise --query-memory", subject, most),
+		Field: "selector", Reason: window.ReasonTooMany, Limit: fmt.Sprint(most),
+		Message: fmt.Sprintf("the list has more than %d past label sets, which is all that fit into memory: "+
+			"select fewer by name and labels, or raise --query-memory", most),
 	}
 }

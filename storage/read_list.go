@@ -68,7 +68,7 @@ func (l *metricInfoList) checkSize(maxArchived int) error {
 		}
 
 		if archived > maxArchived {
-			return tooManyPastLabelSetsError("selector", "the list has", maxArchived)
+			return tooManyPastLabelSetsError(maxArchived)
 		}
 		return nil
 	})

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
@@ -36,7 +35,7 @@ func involvesRemoval(e *Entry, unfinished unfinishedRemovalList) bool {
 func (f needsFinder) findNeedsOfEntry(e *Entry, absent absentNames) error {
 	switch {
 	case removalOf(e) != nil:
-		return findNeedsOfRemoval(context.Background(), f, e, math.MaxInt)
+		return findNeedsOfRemoval(context.Background(), f, e)
 	case e.Kind == KindRemovalStep && e.RemovalStep != nil:
 		return f.findNeedsOfStep(e.RemovalStep)
 	}

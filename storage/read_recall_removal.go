@@ -1,9 +1,7 @@
 package storage
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -14,13 +12,7 @@ import (
 )
 
 // A delete, quarantine or release may select every label set that a name ever had. An entry that applies it
-// at once recalls only those that it may change, and the leader refuses it if even these are too many.
-
-// removalBytesPerMetric estimates the memory that a removal needs for each metric that it recalls, until
-// its flush has ended. A quarantine needs as much again for the new shadow.
-const removalBytesPerMetric = 2 << 10
-
-var errTooManyRecalled = errors.New("too many metrics to recall")
+// at once recalls only those that it may change. Only logs from before ClusterFormat9 have such entries.
 
 // removalOf returns the metrics, nodes and span of a valid delete, quarantine or release, or else nil.
 func removalOf(e *Entry) *Deletion {
@@ -36,9 +28,8 @@ func removalOf(e *Entry) *Deletion {
 // removalFinder finds the needs of a delete, quarantine or release that is applied at once.
 type removalFinder struct {
 	needsFinder
-	ctx        context.Context
-	run        *removalRun
-	maxMetrics int
+	ctx context.Context
+	run *removalRun
 
 	// span is that of the removal in whole buckets of any tier, because a moved row is dated at its start.
 	span window.Span
@@ -49,16 +40,15 @@ type removalFinder struct {
 }
 
 // findNeedsOfRemoval finds the facts about the quarantine rules that a removal is compared with. Unless
-// steps follow, it also finds the metrics that the removal may change, and fails if that recalls more than
-// maxMetrics.
-func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry, maxMetrics int) (err error) {
+// steps follow, it also finds the metrics that the removal may change.
+func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry) (err error) {
 	run := newRemovalRun(newRemovalCommand(e), nil)
 	if n.needs.labelUses, err = n.findLabelUses(ctx, run); err != nil || e.InSteps {
 		return err
 	}
 
 	tiers := n.cluster.Tiers
-	f := &removalFinder{needsFinder: n, ctx: ctx, run: run, maxMetrics: maxMetrics, span: run.Span.Outward(tiers[len(tiers)-1].Width)}
+	f := &removalFinder{needsFinder: n, ctx: ctx, run: run, span: run.Span.Outward(tiers[len(tiers)-1].Width)}
 	if err := f.findNodes(); err != nil || !f.needs.matchesAnyNode {
 		return err
 	}
@@ -70,14 +60,6 @@ func findNeedsOfRemoval(ctx context.Context, n needsFinder, e *Entry, maxMetrics
 		return err
 	}
 	return f.findLivenessRows(ctx, run, f.deleted)
-}
-
-func (f *removalFinder) add(m *metric) error {
-	f.addMetric(m)
-	if len(f.needs.metrics) > f.maxMetrics {
-		return errTooManyRecalled
-	}
-	return nil
 }
 
 func (f *removalFinder) findNodes() (err error) {
@@ -128,7 +110,8 @@ func (f *removalFinder) addDeleted(sets labelSets, positions *rows.NodeSet) erro
 		}
 
 		f.deleted = append(f.deleted, m)
-		return f.add(m)
+		f.addMetric(m)
+		return nil
 	})(sets, positions)
 }
 
@@ -148,7 +131,9 @@ func (f *removalFinder) findMoved() error {
 		if err != nil || destination != nil && !f.mayChange(source) {
 			return err
 		}
-		return cmp.Or(f.add(source), f.add(destination))
+		f.addMetric(source)
+		f.addMetric(destination)
+		return nil
 	}), f.run.sourcePrefixes()...)
 }
 

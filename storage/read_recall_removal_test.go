@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"errors"
 	"fmt"
 	"reflect"
 	"testing"
@@ -112,34 +111,5 @@ func TestDelete_IsRecordedIfItRecallsNothing(t *testing.T) {
 	f.remove(deletion(0, 0, `lat{job="j0",*}`, window.Span{From: noon, To: noon + 3600}, podName(1, 5)))
 	if got, want := f.db.Exclusions("lat"), f.plain.Exclusions("lat"); len(want) != 1 || !reflect.DeepEqual(got, want) {
 		t.Errorf("Exclusions = %+v, want %+v", got, want)
-	}
-}
-
-func TestCheckRemovalSize_RefusesTooManyPastLabelSets(t *testing.T) {
-	t.Parallel()
-	f := ageFleet(t, 3)
-	const all = 3 * podsPerDay * routesPerPod
-
-	for _, c := range []struct {
-		entry   *Entry
-		metrics int64 // for which there is memory
-		refused bool
-	}{
-		{deletion(0, 0, "lat{*}", allTime), all, false},
-		{deletion(0, 0, "lat{*}", allTime), all - 1, true},
-		{deletion(0, 0, "lat{*}", allTime), 0, false},
-		{deletion(0, 0, "lat{*}", spanOfDay(1)), all / 3, false},
-		{quarantine(0, 0, false, "lat{*}", allTime, podName(0, 0)), 2 * all, false},
-		{quarantine(0, 0, false, "lat{*}", allTime, podName(0, 0)), 2*all - 1, true},
-		{quarantine(0, 0, true, "lat{*}", allTime, podName(0, 0)), 1, false},
-		{&Entry{Kind: KindDelete, Deletion: &Deletion{Metric: "lat{*}", Span: allTime}, InSteps: true}, 1, false},
-	} {
-		f.db.archiveMemoryBytes = c.metrics * removalBytesPerMetric
-		err := f.db.CheckRemovalSize(ctx, c.entry)
-
-		input, isRefused := errors.AsType[*window.InputError](err)
-		if isRefused != c.refused || isRefused && input.Reason != window.ReasonTooMany || !isRefused && err != nil {
-			t.Errorf("CheckRemovalSize(%+v) with memory for %d metrics = %v, want refused = %v", removalOf(c.entry), c.metrics, err, c.refused)
-		}
 	}
 }

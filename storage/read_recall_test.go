@@ -65,7 +65,7 @@ func TestConversion_DoesNotBeginIfASeriesIsMissing(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if openAged(t, db.path, false).HasArchive() {
+	if openAged(t, db.path, false).hasArchive() {
 		t.Error("the damaged file has an archive, want none")
 	}
 }

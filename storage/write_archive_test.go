@@ -318,7 +318,7 @@ func TestArchive_ChangesNoResult(t *testing.T) {
 			f.check()
 		}
 
-		if s := f.db.Stats(); s.ArchivedMetrics == 0 || s.ArchivedNodes == 0 || f.plain.HasArchive() {
+		if s := f.db.Stats(); s.ArchivedMetrics == 0 || s.ArchivedNodes == 0 || f.plain.hasArchive() {
 			t.Errorf("seed %d: %d metrics and %d nodes are archived, want some, and none with HoldUpgrade", seed, s.ArchivedMetrics, s.ArchivedNodes)
 		}
 		f.restart()
@@ -482,13 +482,13 @@ func TestArchive_LeavesASmallFileInTheEarlierLayout(t *testing.T) {
 
 	for f.day*podsPerDay*routesPerPod < defaultArchivePolicy.minIdleAtFirst {
 		f.settle()
-		if f.db.HasArchive() {
+		if f.db.hasArchive() {
 			t.Fatalf("the file has an archive on day %d, want none yet", f.day)
 		}
 		f.runDay()
 	}
 	f.settle()
-	if !f.db.HasArchive() {
+	if !f.db.hasArchive() {
 		t.Errorf("the file has no archive on day %d, want one", f.day)
 	}
 }
@@ -581,7 +581,7 @@ func TestRebuild_TakesMetricsOutOfTheArchive(t *testing.T) {
 	if err != nil || len(losses) > 0 {
 		t.Fatalf("Rebuild = %v, %v, want no loss", losses, err)
 	}
-	if f.db = openAged(t, f.db.path+".new", true); f.db.HasArchive() {
+	if f.db = openAged(t, f.db.path+".new", true); f.db.hasArchive() {
 		t.Error("the new file has an archive, want none")
 	}
 	f.check()
@@ -598,8 +598,8 @@ func TestArchive_WaitsOnlyWhileTheDiskIsFull(t *testing.T) {
 	db.isDiskLow = func() bool { return true }
 	for _, isFull := range []bool{true, false} {
 		db.isDiskFull = func() bool { return isFull }
-		if _, err := db.archiveIdle(1); err != nil || db.HasArchive() == isFull {
-			t.Errorf("with a full disk = %v: archiveIdle = %v and HasArchive = %v, want %v", isFull, err, db.HasArchive(), !isFull)
+		if _, err := db.archiveIdle(1); err != nil || db.hasArchive() == isFull {
+			t.Errorf("with a full disk = %v: archiveIdle = %v and hasArchive = %v, want %v", isFull, err, db.hasArchive(), !isFull)
 		}
 	}
 }

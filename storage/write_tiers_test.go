@@ -141,7 +141,7 @@ func (m *tierMachine) crash() {
 	if _, err := VerifyFile(path); err != nil {
 		m.t.Fatalf("VerifyFile: %v", err)
 	}
-	fitsLayout1 := !m.db.HasArchive() && m.ageByPattern == nil // the migration does not expect rows that a rule has swept
+	fitsLayout1 := !m.db.hasArchive() && m.ageByPattern == nil // the migration does not expect rows that a rule has swept
 	if rapid.IntRange(0, 3).Draw(m.t, "an earlier release has written it") == 0 && fitsLayout1 {
 		toLayout1(m.t, path)
 	}

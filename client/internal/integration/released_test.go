@@ -129,8 +129,8 @@ func (s sample) checkBackupHasArchive(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !db.HasArchive() {
-		t.Error("HasArchive = false, want true")
+	if stats := db.Stats(); stats.ArchivedMetrics+stats.ArchivedNodes == 0 {
+		t.Error("nothing is archived, want label sets or nodes")
 	}
 	if err := db.Close(); err != nil {
 		t.Error(err)
