@@ -201,7 +201,7 @@ func CompactDir(dir string) (DirCompaction, error) {
 	began := time.Now()
 	r.State.Before = raftlog.ReadPageBytes(path) // Open may already compact the file
 	// The lock on the state file keeps the member from starting until the log is compacted too.
-	db, err := storage.Open(path, storage.Options{FlushEvery: -1, HoldUpgrade: true, OnFatal: func(error) {}})
+	db, err := storage.Open(path, storage.Options{FlushEvery: -1, KeepLayout: true, OnFatal: func(error) {}})
 	if err != nil {
 		return r, fmt.Errorf("raftfsm: compact: %w", err)
 	}

@@ -58,7 +58,7 @@ type DB struct {
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
 
-	holdsLayout         bool  // see Options.HoldUpgrade
+	keepsLayout         bool  // see Options.KeepLayout
 	archiveMemoryBytes  int64 // see Options.ArchiveMemoryBytes
 	hasUntimedConsumers bool
 	archivePolicy       archivePolicy

@@ -124,7 +124,7 @@ func (db *DB) runArchivePass(p *archivePass) (bool, error) {
 func (db *DB) chooseIdle() *archivePass {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
-	return db.planArchivePass(db.archivePolicy, db.flusher.cluster.Format, db.holdsLayout)
+	return db.planArchivePass(db.archivePolicy, db.flusher.cluster.Format, db.keepsLayout)
 }
 
 // adoptArchiveState makes the flusher and the catalogue follow a transaction of a pass. p is nil if the
@@ -146,7 +146,7 @@ func (db *DB) adoptArchiveState(s state, p *archivePass) {
 // archiveBeforeLoad converts a file that has no archive but many idle metrics or nodes, or finishes its
 // conversion. It leaves the reporting of any damage that it meets before its first write to the loading.
 func (db *DB) archiveBeforeLoad(file *boltfile.File) error {
-	return db.newArchiveConversion(file).runIfNeeded(db.holdsLayout || hasAlarm(file.Path()) || db.isDiskFull())
+	return db.newArchiveConversion(file).runIfNeeded(db.keepsLayout || hasAlarm(file.Path()) || db.isDiskFull())
 }
 
 func (db *DB) newArchiveConversion(file *boltfile.File) *archiveConversion {

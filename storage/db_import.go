@@ -61,11 +61,11 @@ func (db *DB) EachPastSeries(ctx context.Context, name string, span window.Span,
 	})
 }
 
-// Archiving reports whether past label sets can leave memory, and whether too many are waiting for that.
-func (db *DB) Archiving() (isPossible, isBehind bool) {
+// IsArchivingBehind reports whether too many past label sets are waiting to leave memory.
+func (db *DB) IsArchivingBehind() bool {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 
-	isPossible = !db.holdsLayout || db.catalogue.archiveVersion > 0
-	return isPossible, isPossible && db.isArchivingBehind(db.archivePolicy)
+	isPossible := !db.keepsLayout || db.catalogue.archiveVersion > 0
+	return isPossible && db.isArchivingBehind(db.archivePolicy)
 }

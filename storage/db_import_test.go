@@ -30,7 +30,7 @@ func TestPast_ImportedSeriesLeaveMemoryAndKeepTheirSeams(t *testing.T) {
 		if err := f.db.archiveIfDue(); err != nil {
 			t.Fatal(err)
 		}
-		if _, isBehind := past.Archiving(); isBehind != wantBehind || f.db.CensusAt(at).Series != 0 {
+		if isBehind := past.IsArchivingBehind(); isBehind != wantBehind || f.db.CensusAt(at).Series != 0 {
 			t.Errorf("%s: archiving is behind: %v, with the census %+v; want %v, and no series", state, isBehind, f.db.CensusAt(at), wantBehind)
 		}
 
@@ -62,8 +62,8 @@ func TestPast_ImportedSeriesLeaveMemoryAndKeepTheirSeams(t *testing.T) {
 	f.apply(&Entry{Kind: KindTick})
 	wantResident("after the import", 0)
 
-	if isPossible, isBehind := f.plain.Archiving(); isPossible || isBehind {
-		t.Errorf("Archiving under a held upgrade = %v, %v; want neither", isPossible, isBehind)
+	if f.plain.IsArchivingBehind() {
+		t.Error("IsArchivingBehind with KeepLayout = true, want false")
 	}
 }
 

@@ -51,9 +51,9 @@ type Options struct {
 	// IsLost means that the file once held a state, but is now missing or empty. Open then halts the DB,
 	// instead of starting with an empty state. It requires OnHealthChange.
 	IsLost bool
-	// HoldUpgrade keeps a file that has no archive in layout 2. All metrics and nodes that it ever had then stay
+	// KeepLayout keeps a file that has no archive in layout 2. All metrics and nodes that it ever had then stay
 	// in memory. It is for offline tools, which leave the conversion to the member that later runs on the file.
-	HoldUpgrade bool
+	KeepLayout bool
 	// ArchiveMemoryBytes limits the memory for past label sets in one list of metrics. Zero or less means
 	// no limit.
 	ArchiveMemoryBytes int64
@@ -151,7 +151,7 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		flushInterval:  cmp.Or(o.FlushEvery, defaultFlushInterval), firstFlushDelay: o.Stagger,
 		onFlush: o.OnFlush, onFatal: o.OnFatal, isDiskLow: o.DiskLow, isDiskFull: o.DiskFull,
 		maintenanceRowsPerTx: defaultRowsPerTx, totalsPolicy: defaultTotalsPolicy,
-		archivePolicy: defaultArchivePolicy, holdsLayout: o.HoldUpgrade, archiveMemoryBytes: o.ArchiveMemoryBytes,
+		archivePolicy: defaultArchivePolicy, keepsLayout: o.KeepLayout, archiveMemoryBytes: o.ArchiveMemoryBytes,
 		hasUntimedConsumers: o.UntimedConsumers,
 		queryBatching:       defaultQueryBatching, queryLimits: defaultQueryLimits, dayMergePolicy: defaultDayMergePolicy,
 		subtractionPolicy: defaultSubtractionPolicy,

@@ -91,7 +91,7 @@ func TestConversion_RunsBeforeLoadingUnlessTheLayoutIsHeld(t *testing.T) {
 
 		for _, db := range []*DB{opened, installed} {
 			if got := db.Stats().ArchivedMetrics; (got == 0) != isHeld {
-				t.Errorf("HoldUpgrade %v: %d metrics are archived", isHeld, got)
+				t.Errorf("KeepLayout %v: %d metrics are archived", isHeld, got)
 			}
 		}
 	}

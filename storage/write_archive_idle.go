@@ -64,12 +64,12 @@ type archivePass struct {
 }
 
 // planArchivePass returns a pass, or nil if none is possible or worth it. DB.mu is held, and no head is frozen.
-func (ms *memoryState) planArchivePass(policy archivePolicy, fileFormat ClusterFormat, holdsLayout bool) *archivePass {
+func (ms *memoryState) planArchivePass(policy archivePolicy, fileFormat ClusterFormat, keepsLayout bool) *archivePass {
 	c := ms.catalogue
 	hasArchive := c.archiveVersion > 0
 	// Queries wait for a pending removal, so it comes first. But steps may keep some pending all the time.
 	isLastPending := len(ms.flushedState.pendingRemovals) > 0 && len(ms.appliedState.unfinishedRemovals) == 0
-	if fileFormat < ClusterFormat7 || isLastPending || holdsLayout && !hasArchive {
+	if fileFormat < ClusterFormat7 || isLastPending || keepsLayout && !hasArchive {
 		return nil
 	}
 

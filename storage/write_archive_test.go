@@ -39,9 +39,9 @@ const podsPerDay, routesPerPod = 24, 6
 // eagerArchive archives a few idle metrics, in several passes.
 var eagerArchive = archivePolicy{minIdle: 1, minIdleAtFirst: 1, maxPerPass: 100}
 
-func openAged(t testing.TB, path string, holdsLayout bool) *DB {
+func openAged(t testing.TB, path string, keepsLayout bool) *DB {
 	o := manualFlush(t)
-	o.HoldUpgrade = holdsLayout
+	o.KeepLayout = keepsLayout
 	db := mustOpen(t, path, o)
 	db.archivePolicy = eagerArchive
 	return db
@@ -319,7 +319,7 @@ func TestArchive_ChangesNoResult(t *testing.T) {
 		}
 
 		if s := f.db.Stats(); s.ArchivedMetrics == 0 || s.ArchivedNodes == 0 || f.plain.hasArchive() {
-			t.Errorf("seed %d: %d metrics and %d nodes are archived, want some, and none with HoldUpgrade", seed, s.ArchivedMetrics, s.ArchivedNodes)
+			t.Errorf("seed %d: %d metrics and %d nodes are archived, want some, and none with KeepLayout", seed, s.ArchivedMetrics, s.ArchivedNodes)
 		}
 		f.restart()
 	}

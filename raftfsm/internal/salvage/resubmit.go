@@ -296,7 +296,7 @@ func (f *rejectedValuesFile) open(s *Salvage, sample []byte) error {
 		cluster.Tiers[i].KeepNode, cluster.Tiers[i].KeepFleet = 0, 0
 	}
 	// OnFatal does nothing, because Apply and Close return the same error.
-	db, err := storage.Open(f.path, storage.Options{FlushEvery: rejectFlushInterval, HoldUpgrade: true, OnFatal: func(error) {}})
+	db, err := storage.Open(f.path, storage.Options{FlushEvery: rejectFlushInterval, KeepLayout: true, OnFatal: func(error) {}})
 	if err != nil {
 		return err
 	}
