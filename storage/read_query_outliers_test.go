@@ -62,7 +62,10 @@ func (m *tierMachine) outliers(q window.Query) {
 		m.t.Fatalf("Outliers(%+v): %v", o, err)
 	}
 	ids, parts, span := m.nodeSketches(q)
-	want := window.FindOutliers(o, testPrecision, ids, parts)
+	want, list := window.RankOutliers(o, ids, sketch.NewEnsemble(testPrecision, parts))
+	for _, n := range list {
+		want.List = append(want.List, *n)
+	}
 	want.Metric, want.Asked, want.Span, want.Read, want.AppliedIndex = o.Metric, o.Span, span, o.Read, m.index
 	byNode := o.Query
 	byNode.ByNode = true

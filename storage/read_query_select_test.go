@@ -267,7 +267,7 @@ func (c *selectChecker) checkRolling(q window.Query) {
 	var want []window.Result
 	single := q
 	single.Step, single.Range = 0, 0
-	q.Windows(q.Span.Outward(10), func(w window.Span) bool {
+	q.Steps(nil).Windows(q.Span.Outward(10), q.Range, func(w window.Span) bool {
 		single.Span = w
 		want = append(want, mustQuery(c, c.db, single).Results...)
 		return true

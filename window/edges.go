@@ -58,10 +58,10 @@ func (q Query) checkHistogramFields() error {
 	return nil
 }
 
-// RoundEdges chooses round numbers as the edges of a histogram of p. The argument bins is the
+// roundEdges chooses round numbers as the edges of a histogram of p. The argument bins is the
 // maximum number of bins, and must be at least MinBins. The edges enclose all values, except values
 // too large for any round float64. An empty profile gives nil.
-func RoundEdges(p *sketch.Profile, bins int, scale BinScale) []sketch.Number {
+func roundEdges(p *sketch.Profile, bins int, scale BinScale) []sketch.Number {
 	if p.Count() == 0 {
 		return nil
 	}

@@ -48,7 +48,7 @@ func (q Query) buildHistogram(r *Result, d Distribution, p *sketch.Profile) {
 		}
 	}
 	if len(edges) == 0 {
-		edges = RoundEdges(p, q.Bins, q.BinScale)
+		edges = roundEdges(p, q.Bins, q.BinScale)
 	}
 	switch {
 	case len(edges) == 0:

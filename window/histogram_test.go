@@ -93,9 +93,9 @@ func TestExplain_OnlyWideIntervals(t *testing.T) {
 	f("a count at an edge", Query{Counts: []Range{AtMost(five)}}, false, fine, many)
 }
 
-func TestFindOutliers_OpenEnds(t *testing.T) {
+func TestRankOutliers_OpenEnds(t *testing.T) {
 	parts := []*sketch.Sketch{fineSketch(t, 100), classicSketch(t, 0, 0, 0, 0, 60), classicSketch(t, 0, 0, 0, 0, 10)}
-	o := FindOutliers(OutliersQuery{Top: 3}, sketch.DefaultPrecision, []string{"fine", "slow", "slower"}, parts)
+	o := findOutliers(OutliersQuery{Top: 3}, sketch.DefaultPrecision, []string{"fine", "slow", "slower"}, parts)
 	if n := o.List[0]; n.Node != "fine" || !n.Without.OpenAbove || !math.IsInf(n.Shift.Lower, -1) || n.Shift.Upper > -6 {
 		t.Errorf("first outlier = %+v, want fine with a shift from -inf to at most -6", n)
 	}

@@ -161,27 +161,13 @@ func absDifference(a, b sketch.Estimate) Interval {
 	return Interval{math.Abs(d.Value), max(0, d.Lower, -d.Upper), max(-d.Lower, d.Upper)}
 }
 
-// FindOutliers ranks nodes by how far they move the overall median, and breaks ties by name.
-// parts[i] is the sketch of nodes[i] at the given precision, and is not modified. The caller must
-// fill in the result's metadata: the fields from Metric to BucketsMerged, and Unmatched.
-func FindOutliers(q OutliersQuery, precision int, nodes []string, parts []*sketch.Sketch) Outliers {
-	return RankOutliers(q, nodes, sketch.NewEnsemble(precision, parts))
-}
-
 // RankOutliers ranks nodes by how far they move the overall median, and breaks ties by name. The
-// ensemble e holds one sketch per node. To save memory, a node that drops out of the top keeps only
-// its median.
-func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) Outliers {
-	o, list := RankOutliersByReference(q, nodes, e)
-	for _, n := range list {
-		o.List = append(o.List, *n)
-	}
-	return o
-}
-
-// RankOutliersByReference is RankOutliers, but returns pointers to the top nodes instead of filling List. With a large
-// q.Top, it thus needs no large block of memory.
-func RankOutliersByReference(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outliers, list []*Outlier) {
+// ensemble e holds one sketch per node. The caller must fill in the result's metadata: the fields from
+// Metric to BucketsMerged, and Unmatched.
+//
+// It returns pointers to the top nodes instead of filling List, so a large q.Top needs no large block of
+// memory. A node that drops out of the top keeps only its median.
+func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outliers, list []*Outlier) {
 	all := e.All()
 	o := Outliers{Nodes: len(nodes), Count: all.Count(), Median: all.Median(), NodeMedian: undefinedInterval(), MAD: undefinedInterval()}
 	if len(nodes) == 0 {

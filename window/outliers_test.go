@@ -35,7 +35,7 @@ func (i Interval) contains(x *big.Float) bool {
 }
 
 // Every interval in the result contains the exact value, computed from the sorted values.
-func TestFindOutliers_IntervalsContainExactValues(t *testing.T) {
+func TestRankOutliers_IntervalsContainExactValues(t *testing.T) {
 	value := rapid.OneOf(rapid.Float64Range(-100, 100), rapid.Float64(), rapid.Custom(func(t *rapid.T) float64 {
 		return float64(rapid.Int64Range(-50, 5000).Draw(t, "integer"))
 	}))
@@ -54,7 +54,7 @@ func TestFindOutliers_IntervalsContainExactValues(t *testing.T) {
 			names, parts = append(names, id), append(parts, s)
 		}
 		q := OutliersQuery{Top: rapid.IntRange(1, 8).Draw(t, "top"), MinCount: rapid.Uint64Range(0, 10).Draw(t, "min count")}
-		o := FindOutliers(q, 7, names, parts)
+		o := findOutliers(q, 7, names, parts)
 		checkOutliers(t, q, o, values)
 	})
 }
@@ -129,7 +129,7 @@ func checkOutliers(t fatalReporter, q OutliersQuery, o Outliers, values map[stri
 	}
 }
 
-func TestFindOutliers_BreaksTiesByName(t *testing.T) {
+func TestRankOutliers_BreaksTiesByName(t *testing.T) {
 	names := []string{"c", "a", "b", "d"}
 	var parts []*sketch.Sketch
 	for range names {
@@ -137,7 +137,7 @@ func TestFindOutliers_BreaksTiesByName(t *testing.T) {
 		s.AddIntN(5, 10)
 		parts = append(parts, s)
 	}
-	o := FindOutliers(OutliersQuery{Top: 3}, 7, names, parts)
+	o := findOutliers(OutliersQuery{Top: 3}, 7, names, parts)
 	var got string
 	for _, n := range o.List {
 		got += n.Node
@@ -150,14 +150,14 @@ func TestFindOutliers_BreaksTiesByName(t *testing.T) {
 	}
 }
 
-func TestFindOutliers_DistanceInMADs(t *testing.T) {
+func TestRankOutliers_DistanceInMADs(t *testing.T) {
 	var parts []*sketch.Sketch
 	for _, v := range []int64{10, 11, 12, 13, 100} {
 		s := sketch.New(7)
 		s.AddInt(v)
 		parts = append(parts, s)
 	}
-	o := FindOutliers(OutliersQuery{Top: 5}, 7, []string{"a", "b", "c", "d", "e"}, parts)
+	o := findOutliers(OutliersQuery{Top: 5}, 7, []string{"a", "b", "c", "d", "e"}, parts)
 	if o.NodeMedian != (Interval{12, 12, 12}) || o.MAD != (Interval{1, 1, 1}) {
 		t.Errorf("node median %+v, MAD %+v, want 12 and 1", o.NodeMedian, o.MAD)
 	}
@@ -169,7 +169,7 @@ func TestFindOutliers_DistanceInMADs(t *testing.T) {
 	}
 	// If most nodes have the same median, the MAD is 0 and the distance of the other nodes is
 	// infinite.
-	o = FindOutliers(OutliersQuery{Top: 3}, 7, []string{"a", "b", "e"}, []*sketch.Sketch{parts[0], parts[0].Clone(), parts[4]})
+	o = findOutliers(OutliersQuery{Top: 3}, 7, []string{"a", "b", "e"}, []*sketch.Sketch{parts[0], parts[0].Clone(), parts[4]})
 	if far := o.List[slices.IndexFunc(o.List, func(n Outlier) bool { return n.Node == "e" })]; !math.IsInf(far.Distance, 1) {
 		t.Errorf("distance %v with a MAD of 0, want infinite", far.Distance)
 	}
@@ -195,4 +195,13 @@ func TestOutliersQuery_Check(t *testing.T) {
 	if err != nil || q.Top != DefaultOutliers || len(q.Quantiles) > 0 {
 		t.Errorf("Check: %+v, %v", q, err)
 	}
+}
+
+// findOutliers returns the result of RankOutliers with its list. parts[i] is the sketch of nodes[i].
+func findOutliers(q OutliersQuery, precision int, nodes []string, parts []*sketch.Sketch) Outliers {
+	o, list := RankOutliers(q, nodes, sketch.NewEnsemble(precision, parts))
+	for _, n := range list {
+		o.List = append(o.List, *n)
+	}
+	return o
 }

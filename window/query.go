@@ -336,12 +336,3 @@ func (q Query) checkReadLevel() error {
 	}
 	return nil
 }
-
-// Point returns the step that contains time t, clipped to the given span. If the query has no steps,
-// it returns the whole span. q must have passed Check.
-func (q Query) Point(t int64, covered Span) Span {
-	if !q.HasSteps() {
-		return covered
-	}
-	return q.Steps(nil).At(t).Intersect(covered)
-}

@@ -130,14 +130,14 @@ func sketchOf(t rapid.TB, values ...float64) *sketch.Sketch {
 func TestRoundEdges(t *testing.T) {
 	f := func(bins int, scale BinScale, values []float64, want ...string) {
 		t.Helper()
-		got := numberStrings(RoundEdges(sketchOf(t, values...).Profile(), bins, scale))
+		got := numberStrings(roundEdges(sketchOf(t, values...).Profile(), bins, scale))
 		if len(got) != len(want) {
-			t.Errorf("RoundEdges of %v in %d = %v, want %v", values, bins, got, want)
+			t.Errorf("roundEdges of %v in %d = %v, want %v", values, bins, got, want)
 			return
 		}
 		for i := range want {
 			if got[i] != want[i] {
-				t.Errorf("RoundEdges of %v in %d = %v, want %v", values, bins, got, want)
+				t.Errorf("roundEdges of %v in %d = %v, want %v", values, bins, got, want)
 				return
 			}
 		}
@@ -168,7 +168,7 @@ func TestRoundEdges_EncloseAllValues(t *testing.T) {
 		p := sketchOf(t, values...).Profile()
 		bins := rapid.IntRange(MinBins, MaxEdges).Draw(t, "bins")
 		scale := rapid.SampledFrom([]BinScale{AutoBins, LinearBins, LogBins}).Draw(t, "scale")
-		edges := RoundEdges(p, bins, scale)
+		edges := roundEdges(p, bins, scale)
 		if len(edges) < 2 || len(edges)-1 > bins+1 { // zeros may get an extra bin of their own
 			t.Fatalf("%d edges for %d bins: %v", len(edges), bins, numberStrings(edges))
 		}
@@ -182,7 +182,7 @@ func TestRoundEdges_EncloseAllValues(t *testing.T) {
 	})
 }
 
-// RoundEdges terminates and returns edges for the largest and smallest float64 values, beyond which
+// roundEdges terminates and returns edges for the largest and smallest float64 values, beyond which
 // there is no power of ten.
 func TestRoundEdges_TerminatesForExtremeValues(t *testing.T) {
 	const least, most = math.SmallestNonzeroFloat64, math.MaxFloat64
@@ -190,9 +190,9 @@ func TestRoundEdges_TerminatesForExtremeValues(t *testing.T) {
 		for _, scale := range []BinScale{AutoBins, LinearBins, LogBins} {
 			for _, bins := range []int{MinBins, 3, 20, MaxEdges} {
 				p := sketchOf(t, values...).Profile()
-				edges := RoundEdges(p, bins, scale)
+				edges := roundEdges(p, bins, scale)
 				if h := p.Histogram(edges); len(edges) < 2 || len(edges)-1 > bins+1 || len(h.Counts) != len(edges)+1 {
-					t.Errorf("RoundEdges of %v in %d, %v = %v", values, bins, scale, numberStrings(edges))
+					t.Errorf("roundEdges of %v in %d, %v = %v", values, bins, scale, numberStrings(edges))
 				}
 			}
 		}

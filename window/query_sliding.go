@@ -61,10 +61,6 @@ func (q Query) checkSlidingWindow(base Width) error {
 // Rolls reports whether the query has sliding windows, which may overlap or leave gaps.
 func (q Query) Rolls() bool { return q.Range != 0 }
 
-// Windows calls fn with one sliding window per step of the given span, oldest first, until fn
-// returns false. q.Range must be set. A window may start before the span, but not before MinTime.
-func (q Query) Windows(covered Span, fn func(Span) bool) { q.Steps(nil).Windows(covered, q.Range, fn) }
-
 // Reach returns how far before the query's span its first sliding window may start, in seconds. For
 // a time zone other than UTC it adds a margin, because local days may be longer than 24 hours.
 func (q Query) Reach() int64 {

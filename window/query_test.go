@@ -74,20 +74,20 @@ func TestQuery_Check_AcceptsMaxPoints(t *testing.T) {
 	}
 }
 
-// The steps that Point returns tile the span without gaps or overlaps, and each contains the time
+// The steps tile the span without gaps or overlaps, and each contains the time
 // it was requested for.
-func TestQuery_PointsTileTheSpan(t *testing.T) {
+func TestSteps_TileTheSpan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		q := Query{Step: 10 * time.Second * time.Duration(rapid.IntRange(0, 20).Draw(t, "step"))}
+		q := Query{Step: 10 * time.Second * time.Duration(rapid.IntRange(1, 20).Draw(t, "step"))}
 		from := rapid.Int64Range(-100, 100).Draw(t, "from") * 10
 		covered := Span{From: from, To: from + 10*rapid.Int64Range(1, 100).Draw(t, "length")}
 		next := covered.From
 		for next < covered.To {
-			p := q.Point(next, covered)
-			if p.From != next || p.Empty() || q.Point(p.To-1, covered) != p {
+			p := q.Steps(nil).At(next).Intersect(covered)
+			if p.From != next || p.Empty() || q.Steps(nil).At(p.To-1).Intersect(covered) != p {
 				t.Fatalf("the point of %d in %v is %v", next, covered, p)
 			}
-			if q.Step > 0 && p.To != covered.To && !(Span{From: p.To, To: p.To}).Aligned(Width(q.Step/time.Second)) {
+			if p.To != covered.To && !(Span{From: p.To, To: p.To}).Aligned(Width(q.Step/time.Second)) {
 				t.Fatalf("point %v does not end at a multiple of %v", p, q.Step)
 			}
 			next = p.To

@@ -102,7 +102,7 @@ func TestWindows_SpanLocalDays(t *testing.T) {
 	}
 	q := Query{Step: 24 * time.Hour, Range: 7 * 24 * time.Hour, Zone: ZoneOf(l)}
 	var got []Span
-	q.Windows(Span{From: unix("2026-03-08"), To: unix("2026-03-10 12:00")}, func(s Span) bool { got = append(got, s); return true })
+	q.Steps(nil).Windows(Span{From: unix("2026-03-08"), To: unix("2026-03-10 12:00")}, q.Range, func(s Span) bool { got = append(got, s); return true })
 	want := []Span{
 		{From: unix("2026-03-02"), To: unix("2026-03-09")}, {From: unix("2026-03-03"), To: unix("2026-03-10")},
 		{From: unix("2026-03-03 12:00"), To: unix("2026-03-10 12:00")},

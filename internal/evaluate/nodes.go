@@ -179,7 +179,7 @@ func (o *Outliers) Rank(q window.OutliersQuery, a window.Answer, units []string)
 	})
 
 	var r Ranking
-	r.Outliers, r.Ranked = window.RankOutliersByReference(q, o.ids, ensemble)
+	r.Outliers, r.Ranked = window.RankOutliers(q, o.ids, ensemble)
 
 	r.Metric = a.Metric
 	r.Asked, r.Span = a.Asked, a.Span
