@@ -11,7 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/internal/base/producerid"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -156,12 +156,12 @@ func (s *sender) replaceProducer(b *batch, decision retryDecision, cause error) 
 	s.log.Warn("starting a new producer", "error", cause)
 }
 
-// resendUnderDerivedID resends b under its derived producer ID (window.SecondName). This is needed
+// resendUnderDerivedID resends b under its derived producer ID (producerid.Derive). This is needed
 // when the cluster has lost the producer's earlier batches, and therefore rejects the sequence
 // number of b. A later salvage derives the same ID, so b is still ingested only once.
 func (s *sender) resendUnderDerivedID(b *batch, cause error) {
 	s.replaceProducer(b, classifyError(cause), cause)
-	name := window.SecondName(b.producer.id, b.seq)
+	name := producerid.Derive(b.producer.id, b.seq)
 	message := b.toProto()
 	message.Producer, message.Seq, message.Acked = name[:], 1, 0
 	res, err := s.sendWithRetries(b, message, b.losses, nil)

@@ -17,7 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/internal/base/producerid"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -350,7 +350,7 @@ func TestClient_UsesFallbackIDAfterClusterLostBatches(t *testing.T) {
 				return lostResponse
 			})
 			rec.AddInt("m", 1)
-			second := window.SecondName(life, before+1)
+			second := producerid.Derive(life, before+1)
 			var names []string
 			go func() {
 				synctest.Wait()

@@ -17,7 +17,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/internal/base/producerid"
 )
 
 // withdrawLargeBatches makes c withdraw every batch of several deltas, and build only batches of one. False ends that.
@@ -159,7 +159,7 @@ func TestWithdraw_KeepsTheDerivedIDAfterARestore(t *testing.T) {
 		}
 
 		flush(t, c)
-		if n := len(f.batches[window.SecondName(lost, 2)]); n != 1 || len(f.rows) != 4 {
+		if n := len(f.batches[producerid.Derive(lost, 2)]); n != 1 || len(f.rows) != 4 {
 			t.Errorf("%d batches under the derived ID and %d rows, want 1 and 4", n, len(f.rows))
 		}
 	})

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -41,7 +42,7 @@ func (p *queryPlan) selectTime(span window.Span) (err error) {
 
 	// Each end may move to midnight UTC, and then to the end of a bucket.
 	margin := int64(window.Day + p.grid.tiers[len(p.grid.tiers)-1].Width)
-	span = window.Span{From: span.From - p.query.Reach() - margin, To: span.To + margin}
+	span = window.Span{From: span.From - reachSeconds(p.query) - margin, To: span.To + margin}
 	retained := window.Span{From: max(window.MinTime, p.grid.cutoffs[len(p.grid.cutoffs)-1]), To: window.MaxTime}
 	p.selectedTime, err = p.query.Spans(span.Intersect(retained))
 	return err
@@ -422,7 +423,17 @@ func (p *queryPlan) findEarliestStart(end int64) (int64, error) {
 	}
 
 	if p.query.Rolls() {
-		earliest += p.query.Reach()
+		earliest += reachSeconds(p.query)
 	}
 	return earliest, nil
+}
+
+// reachSeconds returns how far before the query's span its first sliding window may start. For a
+// time zone other than UTC it adds a margin, because local days may be longer than 24 hours.
+func reachSeconds(q window.Query) int64 {
+	seconds := int64(q.Range / time.Second)
+	if !q.Zone.IsUTC() {
+		seconds += 2 * int64(window.Day)
+	}
+	return seconds
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -177,8 +178,8 @@ func TestCalendar_IsRejectedByReadsWithoutGaps(t *testing.T) {
 func advisedSpans(t *testing.T, message string, zone window.Zone) (spans []window.Span) {
 	t.Helper()
 	for _, ends := range regexp.MustCompile(`(\d{4}-\S+)/(\d{4}-[^\s;]+)`).FindAllStringSubmatch(message, -1) {
-		from, _ := window.ParseTime(ends[1], epoch) // compared below
-		to, _ := window.ParseTime(ends[2], epoch)
+		from, _ := timetext.Parse(ends[1], epoch) // compared below
+		to, _ := timetext.Parse(ends[2], epoch)
 		if want := zone.FormatTime(from) + "/" + zone.FormatTime(to); ends[0] != want {
 			t.Errorf("%q names %s, want %s", message, ends[0], want)
 		}

@@ -313,3 +313,16 @@ func (c serviceNameCache) serviceOf(m *metric) string {
 	c[m.number] = service
 	return service
 }
+
+// windowBefore returns the span that directly precedes the given one and has the same length. It is
+// used to find missing nodes. The result is false if the query reports no missing nodes, which is
+// the case with ByNode, GroupBy, steps, MaxShare, Hours or Except, or without a start time.
+func windowBefore(q window.Query, covered window.Span) (window.Span, bool) {
+	if q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.HasSteps() || q.OmitsTime() || q.ByWeekPart() {
+		return window.Span{}, false
+	}
+	if q.Span.IsAll() || covered.Empty() || covered.From-covered.Seconds() < window.MinTime {
+		return window.Span{}, false
+	}
+	return window.Span{From: covered.From - covered.Seconds(), To: covered.From}, true
+}

@@ -235,3 +235,19 @@ func TestCompleteness_ReportsDamage(t *testing.T) {
 	f("nodes/10s", block, removeValue, `metric "m", node "node-0", bucket 10s@1970-01-01T00:00:10Z: the block that should hold the record is missing`)
 	f("catalogue/series", rows.Key{Start: 0, Node: 3}.Append(nil), flipBit, `metric "m", node "node-0"`)
 }
+
+func TestWindowBefore(t *testing.T) {
+	f := func(asked, covered, want window.Span) {
+		t.Helper()
+		if got, ok := windowBefore(window.Query{Span: asked}, covered); got != want || ok == want.Empty() {
+			t.Errorf("for a query of %v, windowBefore(%v) = %v, %v, want %v", asked, covered, got, ok, want)
+		}
+	}
+	hour := window.Span{From: 7200, To: 10800}
+	earliest := window.Span{From: window.MinTime + 10, To: window.MinTime + 30}
+
+	f(hour, hour, window.Span{From: 3600, To: 7200})
+	f(window.Span{From: window.MinTime, To: window.MaxTime}, hour, window.Span{})
+	f(hour, window.Span{From: 7200, To: 7200}, window.Span{})
+	f(earliest, earliest, window.Span{})
+}

@@ -133,9 +133,9 @@ func (r *queryRun) describePlan() *federation.Head {
 		h.Examined = spanset.Enclosing(p.span, p.query.Span)
 	}
 	if !h.Examined.Empty() {
-		h.Examined.From -= p.query.Reach()
+		h.Examined.From -= reachSeconds(p.query)
 	}
-	if before, ok := p.query.WindowBefore(p.span); ok && !p.listsSeveralWindows() {
+	if before, ok := windowBefore(p.query, p.span); ok && !p.listsSeveralWindows() {
 		h.Examined = spanset.Enclosing(h.Examined, spanset.Enclosing(before, p.grid.alignOutward(before)))
 	}
 	h.Examined = spanset.Enclosing(h.Examined, p.resultSpan)

@@ -165,7 +165,7 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 		merged.From = min(merged.From, pass.Spans()[0].From)
 	}
 	read := merged
-	if before, ok := p.query.WindowBefore(plan.span); ok && !p.listsSeveralWindows() {
+	if before, ok := windowBefore(p.query, plan.span); ok && !p.listsSeveralWindows() {
 		if retained := plan.grid.alignOutward(before); !retained.Empty() {
 			plan.previousSpan, read.From = before, retained.From
 		}
@@ -314,7 +314,7 @@ func (p *planner) findLowResolutionSpans() ([]rows.LowResolutionSpan, error) {
 	relevant := allTime
 	if s := p.query.Span; !s.IsAll() {
 		widest := max(p.cluster.Tiers[len(p.cluster.Tiers)-1].Width, window.Day)
-		relevant.From = s.From - s.Seconds() - p.query.Reach() - 4*int64(widest)
+		relevant.From = s.From - s.Seconds() - reachSeconds(p.query) - 4*int64(widest)
 	}
 
 	var union lowResolutionUnion

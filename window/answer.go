@@ -41,8 +41,8 @@ type Answer struct {
 	// Results are sorted by labels in the order of GroupBy, then by node, then by time or WeekPart. The slice
 	// is empty if the span has no data.
 	Results []Result
-	// Completeness describes the missing nodes. It is nil if Query.WindowBefore returns no window,
-	// or if that window has expired.
+	// Completeness describes the missing nodes. It is nil if the preceding window has expired, and for
+	// a query without a start time, or with ByNode, GroupBy, steps, parts of the week, MaxShare, Hours or Except.
 	Completeness *Completeness
 	// Zone is the name of the time zone of a calendar or of daily steps. Without Calendar, it is empty
 	// for UTC, and for steps shorter than a day.

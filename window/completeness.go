@@ -62,19 +62,6 @@ type MissingNode struct {
 	LastSeen int64
 }
 
-// WindowBefore returns the span that directly precedes the given one and has the same length. It is
-// used to find missing nodes. The result is false if the query reports no missing nodes, which is
-// the case with ByNode, GroupBy, steps, MaxShare, Hours or Except, or without a start time.
-func (q Query) WindowBefore(covered Span) (Span, bool) {
-	if q.ByNode || q.MaxShare != 0 || len(q.GroupBy) > 0 || q.HasSteps() || q.OmitsTime() || q.ByWeekPart() {
-		return Span{}, false
-	}
-	if q.Span.IsAll() || covered.Empty() || covered.From-covered.Seconds() < MinTime {
-		return Span{}, false
-	}
-	return Span{From: covered.From - covered.Seconds(), To: covered.From}, true
-}
-
 // Bound sets Bounded, Lower and Upper from the values that are present.
 //
 // With n values present and k missing, the true median is at position (n+k-1)/2, counted from 0. If

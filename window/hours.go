@@ -162,3 +162,5 @@ func parseTimeOfDay(text string) (seconds int64, ok bool) {
 	seconds = int64(hour*3600 + minute*60)
 	return seconds, minute < 60 && seconds <= int64(Day)
 }
+
+func allDigits(s string) bool { return s != "" && strings.Trim(s, "0123456789") == "" }

@@ -60,13 +60,3 @@ func (q Query) checkSlidingWindow(base Width) error {
 
 // Rolls reports whether the query has sliding windows, which may overlap or leave gaps.
 func (q Query) Rolls() bool { return q.Range != 0 }
-
-// Reach returns how far before the query's span its first sliding window may start, in seconds. For
-// a time zone other than UTC it adds a margin, because local days may be longer than 24 hours.
-func (q Query) Reach() int64 {
-	seconds := int64(q.Range / time.Second)
-	if !q.Zone.IsUTC() {
-		seconds += 2 * int64(Day)
-	}
-	return seconds
-}

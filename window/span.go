@@ -136,3 +136,6 @@ func yearRangeError(field string, t int64) *InputError {
 	}
 	return e
 }
+
+// FormatTime formats Unix seconds as RFC 3339 in UTC: "2026-11-23T10:00:00Z".
+func FormatTime(unix int64) string { return time.Unix(unix, 0).UTC().Format(time.RFC3339) }

@@ -18,10 +18,7 @@ var testZones = []string{
 func TestSteps_FollowLocalDays(t *testing.T) {
 	f := func(zone, from string, days int, want ...string) {
 		t.Helper()
-		at, _, err := ReadTime(from, noon, mustLoadLocation(t, zone))
-		if err != nil {
-			t.Fatal(err)
-		}
+		at := localTime(t, from, mustLoadLocation(t, zone))
 		steps := Query{Step: 24 * time.Hour, Zone: ZoneOf(mustLoadLocation(t, zone))}.Steps(nil)
 		var got []string
 		for next := at.Unix(); len(got) < days; next = steps.At(next).To {
@@ -93,13 +90,7 @@ func TestSteps_FallBackToUTCForWideBuckets(t *testing.T) {
 
 func TestWindows_SpanLocalDays(t *testing.T) {
 	l := mustLoadLocation(t, "America/New_York")
-	unix := func(text string) int64 {
-		at, _, err := ReadTime(text, noon, l)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return at.Unix()
-	}
+	unix := func(text string) int64 { return localTime(t, text, l).Unix() }
 	q := Query{Step: 24 * time.Hour, Range: 7 * 24 * time.Hour, Zone: ZoneOf(l)}
 	var got []Span
 	q.Steps(nil).Windows(Span{From: unix("2026-03-08"), To: unix("2026-03-10 12:00")}, q.Range, func(s Span) bool { got = append(got, s); return true })
@@ -131,4 +122,24 @@ func TestSteps_TileTimeForAnyOffsets(t *testing.T) {
 			t.Fatalf("step of %d is %v, between %v and %v", at, step, steps.At(step.From-1), steps.At(step.To))
 		}
 	})
+}
+
+func mustLoadLocation(t testing.TB, name string) *time.Location {
+	t.Helper()
+	zone, err := time.LoadLocation(name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return zone
+}
+
+// localTime parses a date, optionally with hours and minutes.
+func localTime(t *testing.T, text string, zone *time.Location) time.Time {
+	t.Helper()
+	const layout = "2006-01-02 15:04"
+	at, err := time.ParseInLocation(layout[:len(text)], text, zone)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return at
 }

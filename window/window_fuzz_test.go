@@ -3,7 +3,6 @@ package window
 import (
 	"slices"
 	"testing"
-	"time"
 	"unicode/utf8"
 )
 
@@ -32,35 +31,6 @@ func FuzzParseMetric(f *testing.F) {
 			t.Fatalf("%q has name %q and labels %q, which rebuild as %q, %v", m, m.Name(), labels, built, err)
 		}
 		checkSelectsItself(t, m)
-	})
-}
-
-func FuzzParseTime(f *testing.F) {
-	for _, s := range []string{"now", "2026-11-23T10:00Z", "2026-11-23", "0", "-1", "90m", "2d", "1w2d", "9999999999999", "106751d", "2026-11-23 10:00:00.5 +0130", "2026-11-23t10:00z", "-1.5", "yesterday", "0:00", "now-1y"} {
-		f.Add(s)
-	}
-	f.Fuzz(func(t *testing.T, s string) {
-		got, err := ParseTime(s, noon)
-		if err != nil {
-			if errorReason(err) == "" {
-				t.Fatalf("ParseTime(%q): %v", s, err)
-			}
-			return
-		}
-		if got < MinTime || got >= MaxTime {
-			t.Fatalf("ParseTime(%q) = %d", s, got)
-		}
-		elsewhere, form, err := ReadTime(s, noon, time.FixedZone("", 3600))
-		want := got
-		if form == TimeLocal || form == TimeDate || form == TimeDay || form == TimeClock {
-			want -= 3600
-		}
-		if err != nil && want >= MinTime || err == nil && elsewhere.Unix() != want {
-			t.Fatalf("ReadTime(%q) an hour to the east = %v, %v, %v, want %d", s, elsewhere, form, err, want)
-		}
-		if again, err := ParseTime(FormatTime(got), noon); err != nil || again != got {
-			t.Fatalf("ParseTime(%q) = %d, %v, want %d", FormatTime(got), again, err, got)
-		}
 	})
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 )
 
 type clockArgs struct {
@@ -70,7 +70,7 @@ alarm cutoff_ahead names.`,
 			if err := a.ResolveTimes(now); err != nil {
 				return err
 			}
-			unix, err := window.ParseTime(timeText, now)
+			unix, err := timetext.Parse(timeText, now)
 			if err != nil {
 				return cli.UsageError{Err: err}
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -104,7 +105,7 @@ func (e *expiryFlag) parse(now time.Time) (time.Time, error) {
 	if validity, err := window.ParseDuration(e.text); err == nil {
 		return now.Add(validity), nil
 	}
-	if unix, err := window.ParseTime(e.text, now); err == nil {
+	if unix, err := timetext.Parse(e.text, now); err == nil {
 		return time.Unix(unix, 0), nil
 	}
 	return time.Time{}, cli.BadFlagf("expires", "%q is neither a time like 2027-01-31T12:00Z nor a duration like 90d", e.text)

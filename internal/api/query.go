@@ -6,6 +6,7 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -124,12 +125,12 @@ func ParseSpan(last, from, to string, now time.Time, zone *time.Location) (windo
 
 	first, end := time.Unix(window.MinTime, 0), time.Unix(now.Unix()+1, 0) // include the current second
 	if from != "" {
-		if first, _, err = window.ReadTime(from, now, zone); err != nil {
+		if first, _, err = timetext.Read(from, now, zone); err != nil {
 			return window.Span{}, window.InField(err, "from")
 		}
 	}
 	if to != "" {
-		if end, _, err = window.ReadTime(to, now, zone); err != nil {
+		if end, _, err = timetext.Read(to, now, zone); err != nil {
 			return window.Span{}, window.InField(err, "to")
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -16,7 +17,7 @@ type WrittenSpan struct {
 	Span window.Span // absolute, but not validated
 
 	text             string
-	fromForm, toForm window.TimeForm // an end that follows from a length has the form of the other
+	fromForm, toForm timetext.Form // an end that follows from a length has the form of the other
 	// meant is empty unless a date is followed by an age. It then takes that age for a length.
 	meant window.Span
 }
@@ -26,7 +27,7 @@ type WrittenSpan struct {
 func ReadSpan(text string, now time.Time, zone *time.Location) (WrittenSpan, error) {
 	first, second, hasSlash := strings.Cut(text, "/")
 	first, second = strings.TrimSpace(first), strings.TrimSpace(second)
-	if _, form, err := window.ReadTime(first, now, zone); !hasSlash && err == nil && isDay(form) {
+	if _, form, err := timetext.Read(first, now, zone); !hasSlash && err == nil && isDay(form) {
 		second = "P1D"
 	}
 	if first == "" || second == "" {
@@ -42,23 +43,23 @@ func ReadSpan(text string, now time.Time, zone *time.Location) (WrittenSpan, err
 	var errs [2]error
 	switch {
 	case isLength(first):
-		to, s.toForm, errs[0] = window.ReadTime(second, now, zone)
+		to, s.toForm, errs[0] = timetext.Read(second, now, zone)
 		from, errs[1] = addLength(to, s.toForm, first, -1, zone)
 		s.fromForm = s.toForm
 	case isLength(second):
-		from, s.fromForm, errs[0] = window.ReadTime(first, now, zone)
+		from, s.fromForm, errs[0] = timetext.Read(first, now, zone)
 		to, errs[1] = addLength(from, s.fromForm, second, 1, zone)
 		s.toForm = s.fromForm
 	default:
-		from, s.fromForm, errs[0] = window.ReadTime(first, now, zone)
-		to, s.toForm, errs[1] = window.ReadTime(second, now, zone)
+		from, s.fromForm, errs[0] = timetext.Read(first, now, zone)
+		to, s.toForm, errs[1] = timetext.Read(second, now, zone)
 	}
 	if err := cmp.Or(errs[:]...); err != nil {
 		return WrittenSpan{}, err
 	}
 
 	// In ISO 8601, such an end has the date of the start, and not that of today.
-	if s.toForm == window.TimeClock && s.fromForm != window.TimeClock {
+	if s.toForm == timetext.Clock && s.fromForm != timetext.Clock {
 		return WrittenSpan{}, &window.InputError{
 			Field: "span", Reason: window.ReasonBadTime,
 			Message: fmt.Sprintf("%.80q ends at a time without a date: add it, or give a length such as PT1H", text),
@@ -66,7 +67,7 @@ func ReadSpan(text string, now time.Time, zone *time.Location) (WrittenSpan, err
 	}
 
 	s.Span = window.Between(time.Unix(from.Unix(), 0), time.Unix(to.Unix(), 0))
-	if s.fromForm != window.TimeAge && s.toForm == window.TimeAge { // "now" has the length 0
+	if s.fromForm != timetext.Age && s.toForm == timetext.Age { // "now" has the length 0
 		s.meant = window.Span{From: from.Unix(), To: from.Add(now.Sub(to)).Unix()}
 	}
 	return s, nil
@@ -74,8 +75,8 @@ func ReadSpan(text string, now time.Time, zone *time.Location) (WrittenSpan, err
 
 // IsRelative reports whether the span depends on the present.
 func (s WrittenSpan) IsRelative() bool {
-	isRelative := func(form window.TimeForm) bool {
-		return form == window.TimeAge || form == window.TimeDay || form == window.TimeClock
+	isRelative := func(form timetext.Form) bool {
+		return form == timetext.Age || form == timetext.Day || form == timetext.Clock
 	}
 	return isRelative(s.fromForm) || isRelative(s.toForm)
 }
@@ -87,7 +88,7 @@ func (s WrittenSpan) describeAge(zone window.Zone, effect string) string {
 		s.text, age, effect, zone.FormatTime(s.meant.From), zone.FormatTime(s.meant.To))
 }
 
-func isDay(form window.TimeForm) bool { return form == window.TimeDate || form == window.TimeDay }
+func isDay(form timetext.Form) bool { return form == timetext.Date || form == timetext.Day }
 
 // isLength reports whether a text can only be meant as an ISO 8601 length.
 func isLength(text string) bool { return text[0] == 'P' || text[0] == 'p' }
@@ -97,7 +98,7 @@ var isoLength = lazy.Regexp(`^p(?:(\d{1,4})y)?(?:(\d{1,6})m)?(?:(\d{1,6})w)?(?:(
 
 // addLength moves t, which was written in a form, by an ISO 8601 length: forward for the sign 1, and back for -1.
 // Days and longer units follow the clocks of zone, so P1D may be 23 hours and PT24H may not.
-func addLength(t time.Time, form window.TimeForm, length string, sign int, zone *time.Location) (time.Time, error) {
+func addLength(t time.Time, form timetext.Form, length string, sign int, zone *time.Location) (time.Time, error) {
 	lower := strings.ToLower(length)
 	parts := isoLength().FindStringSubmatch(lower)
 	var clock time.Duration
@@ -117,7 +118,7 @@ func addLength(t time.Time, form window.TimeForm, length string, sign int, zone 
 		return sign * n
 	}
 	if months, days := 12*number(1)+number(2), 7*number(3)+number(4); months != 0 || days != 0 {
-		if form != window.TimeZoned {
+		if form != timetext.Zoned {
 			t = t.In(zone)
 		}
 
@@ -127,7 +128,7 @@ func addLength(t time.Time, form window.TimeForm, length string, sign int, zone 
 
 		t = time.Date(date.Year(), date.Month(), date.Day(), t.Hour(), t.Minute(), t.Second(), 0, t.Location())
 		if isDay(form) { // the clocks may skip the midnight of either day
-			t, _, err = window.ReadTime(date.Format(time.DateOnly), t, zone)
+			t, _, err = timetext.Read(date.Format(time.DateOnly), t, zone)
 		}
 	}
 	return t.Add(time.Duration(sign) * clock), err

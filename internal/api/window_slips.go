@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -23,23 +24,23 @@ var endOf1973 = time.Date(1974, time.January, 1, 0, 0, 0, 0, time.UTC)
 // FindWindowSlip examines the two ends of a window as they were typed. Times without a zone are in zone, and
 // either end may be empty. It returns nil if there is no slip, or if a time is invalid.
 func FindWindowSlip(from, to string, now time.Time, zone *time.Location) *WindowSlip {
-	start, startForm, startErr := window.ReadTime(cmp.Or(from, "now"), now, zone)
-	end, endForm, endErr := window.ReadTime(cmp.Or(to, "now"), now, zone)
+	start, startForm, startErr := timetext.Read(cmp.Or(from, "now"), now, zone)
+	end, endForm, endErr := timetext.Read(cmp.Or(to, "now"), now, zone)
 	if startErr != nil || endErr != nil {
 		return nil
 	}
 
-	hasClock := startForm == window.TimeZoned || startForm == window.TimeLocal
-	hasDate := hasClock || startForm == window.TimeDate || startForm == window.TimeUnix && start.Year() >= 1990
+	hasClock := startForm == timetext.Zoned || startForm == timetext.Local
+	hasDate := hasClock || startForm == timetext.Date || startForm == timetext.Unix && start.Year() >= 1990
 
 	switch {
-	case hasDate && endForm == window.TimeClock && end.Sub(start) >= 24*time.Hour:
+	case hasDate && endForm == timetext.Clock && end.Sub(start) >= 24*time.Hour:
 		return &WindowSlip{Err: endWithoutDateError(to, start, end, startForm), RejectsReads: hasClock}
 
 	case !end.After(endOf1973):
 		return nil
 
-	case startForm == window.TimeUnix && start.Unix() < 0:
+	case startForm == timetext.Unix && start.Unix() < 0:
 		age, err := window.ParseDuration(from[1:] + "s")
 		if err != nil { // too long for an age
 			age = time.Hour
@@ -60,8 +61,8 @@ func FindWindowSlip(from, to string, now time.Time, zone *time.Location) *Window
 }
 
 // endWithoutDateError suggests the first time after the start at which the clocks show the text to.
-func endWithoutDateError(to string, start, end time.Time, startForm window.TimeForm) *window.InputError {
-	if startForm == window.TimeUnix { // it has no zone of its own
+func endWithoutDateError(to string, start, end time.Time, startForm timetext.Form) *window.InputError {
+	if startForm == timetext.Unix { // it has no zone of its own
 		start = start.In(end.Location())
 	}
 
@@ -71,7 +72,7 @@ func endWithoutDateError(to string, start, end time.Time, startForm window.TimeF
 	}
 
 	meant := day.Format(time.DateOnly) + "T" + to
-	if startForm == window.TimeZoned {
+	if startForm == timetext.Zoned {
 		meant += start.Format("Z07:00")
 	}
 
@@ -122,7 +123,7 @@ func unixTimeError(field, text string, at time.Time, advice string) *window.Inpu
 // ReadAt parses the field "at", the time of a measurement, which is in zone unless it has its own. It rejects a day
 // without dashes, which would put the values into 1970.
 func ReadAt(text string, now time.Time, zone *time.Location) (time.Time, error) {
-	at, _, err := window.ReadTime(text, now, zone)
+	at, _, err := timetext.Read(text, now, zone)
 	if err != nil {
 		return time.Time{}, window.InField(err, "at")
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -264,7 +265,7 @@ func (m *calendarModel) check(q window.Query, c referenceCalendar) {
 // checkRejection wants an end of the selected time inside a bucket, and success from the time that the error names.
 func (m *calendarModel) checkRejection(q window.Query, c referenceCalendar, refused *client.RefusedError) {
 	m.outcomes["rejected"]++
-	earliest, err := window.ParseTime(refused.Limit, calendarNow)
+	earliest, err := timetext.Parse(refused.Limit, calendarNow)
 	if err != nil || refused.Reason != window.ReasonNotAligned || !q.OmitsTime() && !q.ByWeekPart() {
 		m.t.Errorf("rejected with %+v", *refused)
 		return
@@ -273,7 +274,11 @@ func (m *calendarModel) checkRejection(q window.Query, c referenceCalendar, refu
 	valid, _ := q.Check(calendarNow, 1) // the client has done so
 	isJustified := false
 	end := min(valid.Span.To, calendarNow.Unix()) + 86400
-	for t := max(valid.Span.From-q.Reach(), m.values[0].at) - 86400; t < end && !isJustified; t += 60 {
+	reach := int64(q.Range / time.Second)
+	if !q.Zone.IsUTC() {
+		reach += 2 * 86400 // local days may be longer than 24 hours
+	}
+	for t := max(valid.Span.From-reach, m.values[0].at) - 86400; t < end && !isJustified; t += 60 {
 		isEnd := c.selects(t) != c.selects(t-1) || c.partAt(t) != c.partAt(t-1) && c.selects(t)
 		isJustified = isEnd && m.maySplit(q, t)
 	}

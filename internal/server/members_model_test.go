@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -408,7 +409,7 @@ func TestReads_AreEqualOnAllMembersAndThroughAGateway(t *testing.T) {
 					if !strings.HasPrefix(q.Metric, "lat") && len(q.GroupBy) > 1 {
 						q.GroupBy = nil // the warning on an unknown label lists the others, and a gateway has one more
 					}
-					if to, _ := window.ParseTime(q.To, time.Now()); q.To != "" && to > m.now {
+					if to, _ := timetext.Parse(q.To, time.Now()); q.To != "" && to > m.now {
 						q.To = fmt.Sprint(m.now)
 					}
 

@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -109,7 +110,7 @@ func (s *Server) AcceptClock(ctx context.Context, req *dmtv1.AcceptClockRequest)
 
 // SetClock sets the log clock back.
 func (s *Server) SetClock(ctx context.Context, req *dmtv1.SetClockRequest) (*dmtv1.ClockResponse, error) {
-	at, err := window.ParseTime(req.GetTime(), s.raftNode.Now())
+	at, err := timetext.Parse(req.GetTime(), s.raftNode.Now())
 	if err != nil {
 		return nil, s.errMapper.Map(window.InField(err, "time"))
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -137,8 +138,8 @@ func formatURLTime(unix int64) string { return time.Unix(unix, 0).UTC().Format("
 // text denotes the same instant if the user changes the zone. Relative and local times are returned
 // unchanged.
 func reformatTimeInZone(text string, now time.Time, zone *time.Location) string {
-	t, form, err := window.ReadTime(text, now, zone)
-	if err != nil || form != window.TimeZoned && form != window.TimeUnix {
+	t, form, err := timetext.Read(text, now, zone)
+	if err != nil || form != timetext.Zoned && form != timetext.Unix {
 		return text
 	}
 	return t.In(zone).Format("2006-01-02 15:04:05Z07:00")

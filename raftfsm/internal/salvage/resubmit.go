@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/producerid"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -16,7 +17,7 @@ import (
 // A salvage normally resubmits each batch under its original producer ID and sequence number, in
 // log order. But the cluster accepts only a window of storage.WindowSize sequence numbers, which
 // starts at the first missing number. If earlier batches are lost for good, a batch may lie above
-// that window. The salvage then uses the batch's derived producer ID (window.SecondName).
+// that window. The salvage then uses the batch's derived producer ID (producerid.Derive).
 //
 // The client may be retrying the same batch, and it too switches to the derived ID above the
 // window. So a batch has two IDs and two possible senders. Three rules ensure that it is ingested
@@ -198,10 +199,10 @@ func (r *resubmitter) submitBatch(
 }
 
 // submitOnce makes one attempt to resubmit a batch. If the cluster cannot accept the original
-// sequence number, submitOnce sends the batch under its derived producer ID (window.SecondName).
+// sequence number, submitOnce sends the batch under its derived producer ID (producerid.Derive).
 func (r *resubmitter) submitOnce(ctx context.Context, state storage.ProducerState, b *storage.Batch) (map[int]string, error) {
 	derived := *b
-	derived.Producer, derived.Seq = window.SecondName(b.Producer, b.Seq), 1
+	derived.Producer, derived.Seq = producerid.Derive(b.Producer, b.Seq), 1
 	if b.Seq > state.Low+storage.WindowSize || isSeqUsedByOtherRequest(state, batchID{b.Producer, b.Seq}, b.Hash) {
 		return r.cluster.HandIn(ctx, &derived)
 	}
@@ -275,7 +276,7 @@ func (f *rejectedValuesFile) add(s *Salvage, b loggedBatch, deltas []storage.Del
 	kept := storage.Batch{
 		// Give each batch its own producer, so that the file's deduplication table accepts the
 		// batches in any order.
-		Producer: window.SecondName(b.Producer, b.Seq), Seq: 1,
+		Producer: producerid.Derive(b.Producer, b.Seq), Seq: 1,
 		SeenMs: time.Now().UnixMilli(), Hash: b.Hash, Deltas: deltas,
 	}
 	_, err := f.db.Apply(&storage.Entry{Index: f.appliedIndex, Term: 1, ClockMs: b.clockMs, Kind: storage.KindBatches, Batches: []storage.Batch{kept}})

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/producerid"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
@@ -290,7 +291,7 @@ func (s *Salvage) Compare(ctx context.Context, c Cluster) error {
 		return err
 	}
 	logged := make(map[storage.ProducerID]uint64) // number of missing batches in the log, per producer
-	var maybeResent []batchID                     // batches that may have been resent under a different producer ID (window.SecondName)
+	var maybeResent []batchID                     // batches that may have been resent under a different producer ID (producerid.Derive)
 	for name, at := range s.batchLocations {
 		p := s.clusterDedupState.Producers[name.producer]
 		if isSeqUsedByOtherRequest(p, name, at.contentHash) {
@@ -438,7 +439,7 @@ func seqsProducerMayHaveResent(p storage.ProducerState) []uint64 {
 }
 
 // excludeAlreadyResentBatches stops counting a batch as missing if the cluster has it under its
-// derived producer ID (window.SecondName). It checks the given batches only.
+// derived producer ID (producerid.Derive). It checks the given batches only.
 //
 // For these batches, a known derived ID proves that the values were ingested. A salvage also
 // reserves derived IDs with empty batches, but only if the cluster would accept the original
@@ -449,7 +450,7 @@ func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c Cluster, li
 	}
 	ids := make([]storage.ProducerID, len(list))
 	for i, name := range list {
-		ids[i] = window.SecondName(name.producer, name.seq)
+		ids[i] = producerid.Derive(name.producer, name.seq)
 	}
 	known, err := fetchProducerStates(ctx, c, ids)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
+	"github.com/distributed-median-tracker/dmt/internal/base/producerid"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
@@ -179,7 +180,7 @@ func (w *salvageWorld) send(c *salvageClient, i int) {
 	s := c.inFlight[i]
 	b := s.batch
 	if s.useFallback {
-		b.Producer, b.Seq = window.SecondName(b.Producer, b.Seq), 1
+		b.Producer, b.Seq = producerid.Derive(b.Producer, b.Seq), 1
 	}
 	status := w.ingest(b)
 	if w.r.IntN(6) == 0 { // the response is lost

@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -147,7 +148,7 @@ func (t *Times) resolve(now time.Time, usesCalendar bool) (*time.Location, error
 			continue
 		}
 
-		at, _, err := window.ReadTime(*given.text, now, zone)
+		at, _, err := timetext.Read(*given.text, now, zone)
 		if err != nil {
 			return nil, window.InField(err, given.name)
 		}
@@ -158,8 +159,8 @@ func (t *Times) resolve(now time.Time, usesCalendar bool) (*time.Location, error
 
 // readAsUTC returns false if the time is invalid, or does not depend on a zone.
 func (t timeText) readAsUTC(now time.Time) (time.Time, bool) {
-	at, form, err := window.ReadTime(*t.text, now, time.UTC)
-	return at, err == nil && (form == window.TimeLocal || form == window.TimeDate || form == window.TimeDay || form == window.TimeClock)
+	at, form, err := timetext.Read(*t.text, now, time.UTC)
+	return at, err == nil && (form == timetext.Local || form == timetext.Date || form == timetext.Day || form == timetext.Clock)
 }
 
 // warnOfUTC prints one warning for all times that would mean something else in the local zone.
@@ -173,7 +174,7 @@ func (t *Times) warnOfUTC(now time.Time) {
 			continue
 		}
 
-		local, _, err := window.ReadTime(*given.text, now, time.Local)
+		local, _, err := timetext.Read(*given.text, now, time.Local)
 		localReading := local.Format(tableTimeLayout)
 		if err != nil { // the local clocks skip that time, or show it twice
 			localReading = utc.Format(time.DateTime)
@@ -243,10 +244,10 @@ func (t *Times) ReadQueryWithLocalDays(r *dmtv1.QueryRequest, now time.Time) (wi
 		return q, err
 	}
 
-	from, form, err := window.ReadTime(r.From, now, time.UTC)
+	from, form, err := timetext.Read(r.From, now, time.UTC)
 	_, offset := from.Zone()
 	// A "Z" suffix means UTC, even if the local offset is also zero on that day.
-	if _, local := from.Local().Zone(); form == window.TimeZoned && from.Location() != time.UTC && offset == local {
+	if _, local := from.Local().Zone(); form == timetext.Zoned && from.Location() != time.UTC && offset == local {
 		q.Zone = window.ZoneOf(time.Local)
 	}
 	return q, err

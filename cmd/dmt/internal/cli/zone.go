@@ -15,6 +15,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -85,7 +86,7 @@ func inZoneOfFlag(cmd *cobra.Command, message string) string {
 
 	zone := window.ZoneOf(location)
 	return utcTime().ReplaceAllStringFunc(message, func(text string) string {
-		if unix, err := window.ParseTime(text, time.Time{}); err == nil {
+		if unix, err := timetext.Parse(text, time.Time{}); err == nil {
 			return zone.FormatTime(unix)
 		}
 		return text

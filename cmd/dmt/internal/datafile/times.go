@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -325,7 +326,7 @@ func (p *timeParser) resolveWallTime(wall time.Time, zone string) (time.Time, er
 	if from, to := t.ZoneBounds(); (from.IsZero() || t.Sub(from) > near) && (to.IsZero() || to.Sub(t) > near) {
 		return t, nil
 	}
-	// Near a daylight saving change, use ReadTime, which handles skipped and repeated hours.
-	t, _, err := window.ReadTime(wall.Format(time.DateTime), time.Time{}, loc)
+	// Near a daylight saving change, use timetext.Read, which handles skipped and repeated hours.
+	t, _, err := timetext.Read(wall.Format(time.DateTime), time.Time{}, loc)
 	return t, err
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -142,7 +143,7 @@ func (a *Args) checkFileOptions(s cli.Streams, now time.Time) error {
 		if a.fileOptions.At, err = api.ReadAt(a.at, now, zone); err != nil {
 			return window.InField(err, "--at")
 		}
-		if later, _, err := window.ReadTime(a.at, now.Add(48*time.Hour), zone); err != nil || !later.Equal(a.fileOptions.At) {
+		if later, _, err := timetext.Read(a.at, now.Add(48*time.Hour), zone); err != nil || !later.Equal(a.fileOptions.At) {
 			a.fixedAt = window.FormatTime(a.fileOptions.At.Unix())
 			cli.Notef(s.Err, "--at %s depends on the current time; to repeat or resume this load without counting rows twice, use --at %s",
 				shell.Quote(a.at), a.fixedAt)
