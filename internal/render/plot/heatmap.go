@@ -116,7 +116,7 @@ func (h Heatmap) Terminal(o TerminalOptions) string {
 	left += 3
 	width := max(1, (o.Width-left)/max(1, h.series.stepCount()))
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s  %s 1 to %s a cell  · none\n", display.EscapeUnprintable(h.series.Metric), string(shadeRunes[1:]), groupThousands(strconv.FormatUint(h.maxValuesPerCell, 10)))
+	fmt.Fprintf(&b, "%s  %s 1 to %s a cell  · none\n", display.EscapeUnprintable(h.series.Metric), string(shadeRunes[1:]), display.GroupThousands(strconv.FormatUint(h.maxValuesPerCell, 10)))
 	for row := h.rowCount - 1; row >= 0; row-- {
 		line := []rune(strings.Repeat(" ", h.series.stepCount()*width))
 		for i, p := range h.series.Points {

@@ -180,7 +180,7 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	}
 	d.drawHeatLegend(5, legend)
 	d.drawHoverAreas(h.encodeRowsForScript(bounds), func(i int) (string, string) {
-		return "values " + groupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), encodeCellsForScript(cells[i])
+		return "values " + display.GroupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), encodeCellsForScript(cells[i])
 	})
 	d.WriteString("</svg>\n")
 	return d.Bytes()

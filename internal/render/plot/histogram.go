@@ -79,9 +79,9 @@ func formatEdge(x sketch.Real) string {
 	if i, whole := x.Int(); whole && i.BitLen() <= 33 {
 		digits := i.String()
 		if i.Sign() < 0 {
-			return "-" + groupThousands(digits[1:])
+			return "-" + display.GroupThousands(digits[1:])
 		}
-		return groupThousands(digits)
+		return display.GroupThousands(digits)
 	}
 	if f := x.Float64(); !math.IsInf(f, 0) {
 		return strconv.FormatFloat(f, 'g', 7, 64)
@@ -94,7 +94,7 @@ func formatCountBounds(r sketch.Ranks) string {
 	if r.Exact() {
 		return "exact"
 	}
-	return groupThousands(strconv.FormatUint(r.Lower, 10)) + " to " + groupThousands(strconv.FormatUint(r.Upper, 10))
+	return display.GroupThousands(strconv.FormatUint(r.Lower, 10)) + " to " + display.GroupThousands(strconv.FormatUint(r.Upper, 10))
 }
 
 // formatPercent formats count as a percentage of n.
@@ -111,7 +111,7 @@ func (h Histogram) Terminal(o TerminalOptions) string {
 		rows[0][0], rows[0][1] = "ABOVE", "AT MOST"
 	}
 	for _, b := range h.Bars {
-		rows = append(rows, []string{formatEdge(b.From), formatEdge(b.To), groupThousands(strconv.FormatUint(b.Value, 10)), formatCountBounds(b.Ranks), formatPercent(b.Value, h.Count)})
+		rows = append(rows, []string{formatEdge(b.From), formatEdge(b.To), display.GroupThousands(strconv.FormatUint(b.Value, 10)), formatCountBounds(b.Ranks), formatPercent(b.Value, h.Count)})
 	}
 	widths, left := make([]int, len(rows[0])), 0
 	for i := range widths {

@@ -62,7 +62,7 @@ func (d *svgBuilder) drawBars(h Histogram) {
 		x := d.left + float64(float64(i)*width)
 		low, high := d.valueToY(float64(b.Lower)), d.valueToY(float64(b.Upper))
 		d.printf(`<g><title>`)
-		d.writeEscaped(fmt.Sprintf(interval+": %s, %s, %s", formatEdge(b.From), formatEdge(b.To), groupThousands(strconv.FormatUint(b.Value, 10)), formatPercent(b.Value, h.Count), formatCountBounds(b.Ranks)))
+		d.writeEscaped(fmt.Sprintf(interval+": %s, %s, %s", formatEdge(b.From), formatEdge(b.To), display.GroupThousands(strconv.FormatUint(b.Value, 10)), formatPercent(b.Value, h.Count), formatCountBounds(b.Ranks)))
 		d.printf("</title>")
 		d.printf(`<rect x="%s" y="%s" width="%s" height="%s" %s/>`, formatPixels(x+gap/2), formatPixels(low), formatPixels(width-gap), formatPixels(d.bottom-low), solidBarAttrs)
 		if b.Upper > b.Lower {

@@ -71,5 +71,5 @@ func (s Series) tooltip(point int) string {
 	text := func(e sketch.Estimate) string { return s.Unit.Format(display.Value(e)) }
 	return fmt.Sprintf("median %s\ncertainly %s\np25 to p75: %s to %s\np99 %s\nvalues %s",
 		text(p.Median), s.Unit.Format(display.Range(p.Median)),
-		text(p.Lower), text(p.Upper), text(p.Tail), groupThousands(strconv.FormatUint(p.Count, 10)))
+		text(p.Lower), text(p.Upper), text(p.Tail), display.GroupThousands(strconv.FormatUint(p.Count, 10)))
 }

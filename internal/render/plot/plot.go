@@ -289,15 +289,7 @@ func formatCount(n uint64, noun string) string {
 	if n != 1 {
 		noun += "s"
 	}
-	return groupThousands(strconv.FormatUint(n, 10)) + " " + noun
-}
-
-// groupThousands inserts commas between groups of three digits.
-func groupThousands(digits string) string {
-	for i := len(digits) - 3; i > 0; i -= 3 {
-		digits = digits[:i] + "," + digits[i:]
-	}
-	return digits
+	return display.GroupThousands(strconv.FormatUint(n, 10)) + " " + noun
 }
 
 // truncateRunes truncates s to at most limit characters, the last of which is then an ellipsis.

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/render/display"
 )
 
 // Scale selects a linear or logarithmic value axis.
@@ -162,7 +164,7 @@ func (a valueAxis) tickLabel(v float64, exponent int) string {
 func formatDecimal(v float64, decimals int) string {
 	text := strconv.FormatFloat(math.Abs(v), 'f', decimals, 64)
 	whole, fraction, dot := strings.Cut(text, ".")
-	whole = groupThousands(whole)
+	whole = display.GroupThousands(whole)
 	if dot {
 		whole += "." + fraction
 	}

@@ -130,13 +130,7 @@ func (o *Output) Bytes(n int64) string {
 func Size(n int64) string { return display.Size(n) }
 
 // WithThousands formats n with thousands separators.
-func WithThousands(n uint64) string {
-	s := fmt.Sprint(n)
-	for i := len(s) - 3; i > 0; i -= 3 {
-		s = s[:i] + "," + s[i:]
-	}
-	return s
-}
+func WithThousands(n uint64) string { return display.GroupThousands(strconv.FormatUint(n, 10)) }
 
 // Count formats n with a noun in the right number: "1 batch", "2,000 batches".
 func Count(n uint64, noun string) string {
