@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -161,17 +160,6 @@ type Marked struct {
 	Forget bool
 	// Reports take effect after Deltas.
 	Reports []SeriesReport
-}
-
-// Format returns the cluster format that m needs.
-func (m *Marked) Format() ClusterFormat {
-	if slices.ContainsFunc(m.Deltas, func(d Delta) bool { return d.GapSeconds > 0 }) {
-		return ClusterFormat7
-	}
-	if m.Sender != nil || m.Family != 0 || m.Forget || len(m.Reports) > 0 {
-		return ClusterFormat2
-	}
-	return ClusterFormat1
 }
 
 // SeriesReport is a liveness report. It states that a series was live without new values, or that
