@@ -36,7 +36,7 @@ func newRecoverCmd(s cli.Streams) *cobra.Command {
 		Long: `Recover is for a cluster that has permanently lost a majority of its voters and cannot
 elect a leader. It makes one stopped survivor the only member; others can join later. It
 changes nothing on other machines. It also helps if a quorum runs, but elects no leader
-after a failed removal, or a join that a member of 0.10.1 or earlier has missed.
+after a failed removal, or a join that a member of 0.10.1 has missed.
 
 The survivor keeps its state file and every entry of its log, committed or not. An
 acknowledged write is preserved if this survivor was in the majority that stored it, so

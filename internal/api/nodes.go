@@ -8,8 +8,7 @@ import (
 )
 
 // NodesToProto converts node names or patterns to the request fields "nodes" and "node_syntax". It
-// sends literal names as escaped patterns. A member that ignores node_syntax then still selects the
-// same nodes.
+// sends literal names as escaped patterns, which select the same nodes.
 func NodesToProto(syntax window.NodeSyntax, texts []string) (nodes []string, nodeSyntax *string) {
 	if syntax == window.AutoNodes {
 		return texts, nil

@@ -172,6 +172,8 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 			detail.GetLimit())
 	case detail.GetReason() == api.ReasonMaxRequests:
 		Notef(w, `The cluster has reached its limit of %s request IDs in ten minutes. Frequent callers should use "dmt agent".`, detail.GetLimit())
+	case detail.GetReason() == api.ReasonMemberTooOld:
+		Notef(w, `"dmt status" names the members that hold the upgrade back; see docs/upgrading.md.`)
 	case isSplitClusterError(err):
 		Notef(w, `"dmt status" shows how to keep the restore, or undo it.`)
 	case denialAdvice[authFailureReason(err)] != "":
