@@ -105,8 +105,8 @@ type fixedJoinReply struct {
 	clusterID string
 }
 
-func (fixedJoinReply) Heartbeat(context.Context, string) (Heartbeat, error) {
-	return Heartbeat{Version: release.Current}, nil
+func (fixedJoinReply) Version(context.Context, string, string) (string, error) {
+	return release.Current, nil
 }
 
 func (p fixedJoinReply) Join(context.Context, string, Join) (JoinReply, error) {

@@ -29,6 +29,10 @@ func (p acceptingPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, 
 	return h, err
 }
 
+func (acceptingPeers) Version(context.Context, string, string) (string, error) {
+	return release.Current, nil
+}
+
 // hidesRelease removes release.Header from both directions of the connections that a member dials.
 func hidesRelease(o *Options) {
 	dial := o.Dial
@@ -131,6 +135,9 @@ func TestRelease_TooOldServerNeitherJoinsNorIsJoined(t *testing.T) {
 				members := c.members[0].running().Members()
 				if waits := n.Status().WaitingFor; len(members) != 1 || !strings.Contains(waits, `runs version "0.10.0"`) {
 					t.Errorf("%d members, and the server is %q, want 1 and a refusal of the release", len(members), waits)
+				}
+				if n.o.Version == release.Current && !n.newHello().Empty {
+					t.Error("the server has bound its directory, so the old leader could add it")
 				}
 			})
 		})

@@ -174,6 +174,11 @@ func (p memPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error)
 	return n.HandleHeartbeat(), nil
 }
 
+func (p memPeers) Version(ctx context.Context, addr, _ string) (string, error) {
+	h, err := p.Heartbeat(ctx, addr)
+	return h.Version, err
+}
+
 func (p memPeers) ReadIndex(ctx context.Context, addr string) (ReadIndex, error) {
 	n, err := p.find(ctx, addr)
 	if err != nil {

@@ -346,6 +346,11 @@ func (p simPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error)
 	return simRoundTrip(ctx, p, addr, func(n *Node) (Heartbeat, error) { return n.HandleHeartbeat(), nil })
 }
 
+func (p simPeers) Version(ctx context.Context, addr, _ string) (string, error) {
+	h, err := p.Heartbeat(ctx, addr)
+	return h.Version, err
+}
+
 func (p simPeers) ReadIndex(ctx context.Context, addr string) (ReadIndex, error) {
 	return simRoundTrip(ctx, p, addr, func(n *Node) (ReadIndex, error) { return n.ReadIndex(ctx) })
 }

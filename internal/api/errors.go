@@ -44,7 +44,7 @@ const (
 	ReasonClusterID           = "cluster_id"
 	ReasonTooOldToDeduplicate = "too_old_to_deduplicate"
 	ReasonWindow              = "window"         // the batch's sequence number is too far ahead
-	ReasonMemberTooOld        = "member_too_old" // a member does not support the log entry
+	ReasonMemberTooOld        = "member_too_old" // a peer's release or the cluster format is too old
 	ReasonHoldsData           = "holds_data"     // a server cannot join the cluster because it already holds data
 
 	ReasonClock = "clock" // the log clock cannot be set to the requested time

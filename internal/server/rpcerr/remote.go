@@ -2,6 +2,7 @@ package rpcerr
 
 import (
 	"errors"
+	"slices"
 
 	"connectrpc.com/connect"
 
@@ -37,7 +38,7 @@ func Remote(err error) error {
 	case connect.CodeUnimplemented:
 		ce, retryable = api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonMemberTooOld, RetryAfterMs: api.ShortRetryMs}, "the leader is too old for this request: update it first"), false
 	case connect.CodeUnavailable:
-		retryable = detail.GetReason() != api.ReasonDiskFull && detail.GetReason() != api.ReasonSplitCluster
+		retryable = !slices.Contains([]string{api.ReasonDiskFull, api.ReasonSplitCluster, api.ReasonMemberTooOld}, detail.GetReason())
 	case connect.CodeResourceExhausted:
 		retryable = detail.GetReason() == api.ReasonOverload
 	}
@@ -54,6 +55,5 @@ func Retryable(err error) bool {
 	case errors.As(err, new(raftfsm.NotLeaderError)):
 		return true
 	}
-	return errors.Is(err, ErrNotLeader) || errors.Is(err, raftfsm.ErrNoLeader) || errors.Is(err, raftfsm.ErrIndeterminate) ||
-		errors.Is(err, raftfsm.ErrOverloaded) || errors.Is(err, raftfsm.ErrUpgrading)
+	return errors.Is(err, ErrNotLeader) || errors.Is(err, raftfsm.ErrNoLeader) || errors.Is(err, raftfsm.ErrIndeterminate) || errors.Is(err, raftfsm.ErrOverloaded)
 }
