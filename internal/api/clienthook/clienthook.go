@@ -69,7 +69,7 @@ type Client interface {
 	// or if the member is too busy.
 	FilterProducers(ctx context.Context, producers [][16]byte) ([][16]byte, error)
 
-	// These resubmit what "dmt salvage" has found in the log of a stopped member.
+	// These resubmit the writes that "dmt salvage" has found in the log of a stopped member.
 	HandIn(context.Context, *dmtv1.Batch) (*dmtv1.BatchResult, error)
 	HandInStreams(context.Context, *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error)
 

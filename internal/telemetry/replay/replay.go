@@ -67,7 +67,7 @@ type Series struct {
 	Seam     pastdata.Seam
 	KeptFrom int64 // retention cutoff
 	// IsExamined is set if the request lists the series. It is then filled wherever it is neither stored nor Taken.
-	// Otherwise nobody has compared its runs with the source, so it is filled only before its first data.
+	// Otherwise its runs were not compared with the source, so it is filled only before its first data.
 	IsExamined bool
 	Taken      spanset.Set
 
