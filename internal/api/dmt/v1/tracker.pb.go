@@ -6250,9 +6250,12 @@ type DeleteRequest struct {
 	// Confirms that nodes and times are omitted on purpose.
 	WholeMetric bool `protobuf:"varint,7,opt,name=whole_metric,json=wholeMetric,proto3" json:"whole_metric,omitempty"`
 	// As in QueryRequest.
-	NodeSyntax    *string `protobuf:"bytes,8,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NodeSyntax *string `protobuf:"bytes,8,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	// Accepts that values which remain lose their finer buckets for good; see DeleteResponse.lost.
+	// Without it, such a request is rejected with the reason "coarsens".
+	AllowCoarsening bool `protobuf:"varint,9,opt,name=allow_coarsening,json=allowCoarsening,proto3" json:"allow_coarsening,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *DeleteRequest) Reset() {
@@ -6339,6 +6342,13 @@ func (x *DeleteRequest) GetNodeSyntax() string {
 		return *x.NodeSyntax
 	}
 	return ""
+}
+
+func (x *DeleteRequest) GetAllowCoarsening() bool {
+	if x != nil {
+		return x.AllowCoarsening
+	}
+	return false
 }
 
 type DeleteResponse struct {
@@ -6546,9 +6556,11 @@ type QuarantineRequest struct {
 	Reason string `protobuf:"bytes,8,opt,name=reason,proto3" json:"reason,omitempty"`
 	By     string `protobuf:"bytes,9,opt,name=by,proto3" json:"by,omitempty"`
 	// As in QueryRequest.
-	NodeSyntax    *string `protobuf:"bytes,10,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	NodeSyntax *string `protobuf:"bytes,10,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	// As in DeleteRequest.
+	AllowCoarsening bool `protobuf:"varint,11,opt,name=allow_coarsening,json=allowCoarsening,proto3" json:"allow_coarsening,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *QuarantineRequest) Reset() {
@@ -6649,6 +6661,13 @@ func (x *QuarantineRequest) GetNodeSyntax() string {
 		return *x.NodeSyntax
 	}
 	return ""
+}
+
+func (x *QuarantineRequest) GetAllowCoarsening() bool {
+	if x != nil {
+		return x.AllowCoarsening
+	}
+	return false
 }
 
 type QuarantineResponse struct {
@@ -6826,8 +6845,11 @@ func (x *PlanRemovalRequest) GetDelete() bool {
 type PlanRemovalResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in DeleteResponse.
-	From          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
-	To            *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	From *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To   *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	// The spans that would lose their finer buckets, oldest first. Only a request with
+	// allow_coarsening can have any.
+	Lost          []*LostResolution `protobuf:"bytes,3,rep,name=lost,proto3" json:"lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6872,6 +6894,13 @@ func (x *PlanRemovalResponse) GetFrom() *timestamppb.Timestamp {
 func (x *PlanRemovalResponse) GetTo() *timestamppb.Timestamp {
 	if x != nil {
 		return x.To
+	}
+	return nil
+}
+
+func (x *PlanRemovalResponse) GetLost() []*LostResolution {
+	if x != nil {
+		return x.Lost
 	}
 	return nil
 }
@@ -15935,7 +15964,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x17\n" +
 	"\awidth_s\x18\x04 \x01(\rR\x06widthS\x12\x16\n" +
-	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xe4\x01\n" +
+	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\x8f\x02\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -15945,7 +15974,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05align\x18\x06 \x01(\tR\x05align\x12!\n" +
 	"\fwhole_metric\x18\a \x01(\bR\vwholeMetric\x12$\n" +
 	"\vnode_syntax\x18\b \x01(\tH\x00R\n" +
-	"nodeSyntax\x88\x01\x01B\x0e\n" +
+	"nodeSyntax\x88\x01\x01\x12)\n" +
+	"\x10allow_coarsening\x18\t \x01(\bR\x0fallowCoarseningB\x0e\n" +
 	"\f_node_syntax\"\xf1\x02\n" +
 	"\x0eDeleteResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -15963,7 +15993,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0eLostResolution\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
-	"\x05width\x18\x03 \x01(\tR\x05width\"\x87\x02\n" +
+	"\x05width\x18\x03 \x01(\tR\x05width\"\xb2\x02\n" +
 	"\x11QuarantineRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -15976,7 +16006,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02by\x18\t \x01(\tR\x02by\x12$\n" +
 	"\vnode_syntax\x18\n" +
 	" \x01(\tH\x00R\n" +
-	"nodeSyntax\x88\x01\x01B\x0e\n" +
+	"nodeSyntax\x88\x01\x01\x12)\n" +
+	"\x10allow_coarsening\x18\v \x01(\bR\x0fallowCoarseningB\x0e\n" +
 	"\f_node_syntax\"\xee\x02\n" +
 	"\x12QuarantineResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -15992,10 +16023,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"a\n" +
 	"\x12PlanRemovalRequest\x123\n" +
 	"\arequest\x18\x01 \x01(\v2\x19.dmt.v1.QuarantineRequestR\arequest\x12\x16\n" +
-	"\x06delete\x18\x02 \x01(\bR\x06delete\"q\n" +
+	"\x06delete\x18\x02 \x01(\bR\x06delete\"\x9d\x01\n" +
 	"\x13PlanRemovalResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
-	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\"x\n" +
+	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12*\n" +
+	"\x04lost\x18\x03 \x03(\v2\x16.dmt.v1.LostResolutionR\x04lost\"x\n" +
 	"\x12QuarantinesRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12\x1d\n" +
@@ -17193,265 +17225,266 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	78,  // 122: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
 	191, // 123: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
 	191, // 124: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	84,  // 125: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	192, // 126: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 127: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	191, // 128: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	191, // 129: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	191, // 130: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	191, // 131: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 132: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	191, // 133: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 134: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 135: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	88,  // 136: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	88,  // 137: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	87,  // 138: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 139: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 140: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	192, // 141: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 142: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	192, // 143: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 144: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	192, // 145: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	169, // 146: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 147: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 148: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	88,  // 149: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	193, // 150: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	193, // 151: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	193, // 152: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	193, // 153: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	92,  // 154: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	91,  // 155: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	91,  // 156: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	95,  // 157: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	95,  // 158: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	192, // 159: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 160: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	192, // 161: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	93,  // 162: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	94,  // 163: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	192, // 164: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	169, // 165: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	191, // 166: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	191, // 167: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	191, // 168: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 169: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 170: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	191, // 171: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	184, // 172: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	185, // 173: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	95,  // 174: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	95,  // 175: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	186, // 176: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	187, // 177: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	95,  // 178: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	95,  // 179: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	96,  // 180: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	96,  // 181: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 182: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	191, // 183: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	108, // 184: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	109, // 185: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	106, // 186: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	107, // 187: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	105, // 188: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	191, // 189: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	104, // 190: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	99,  // 191: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	100, // 192: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	98,  // 193: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	103, // 194: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	191, // 195: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	188, // 196: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	109, // 197: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	118, // 198: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	191, // 199: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	191, // 200: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	191, // 201: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	118, // 202: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	124, // 203: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	135, // 204: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	130, // 205: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	130, // 206: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	130, // 207: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	134, // 208: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	191, // 209: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	191, // 210: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	191, // 211: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	191, // 212: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	191, // 213: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	191, // 214: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	191, // 215: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	191, // 216: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	109, // 217: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	144, // 218: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	145, // 219: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	150, // 220: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	151, // 221: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	191, // 222: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	154, // 223: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	155, // 224: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	191, // 225: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	108, // 226: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 227: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	191, // 228: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	191, // 229: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	193, // 230: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	193, // 231: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	158, // 232: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 233: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 234: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	193, // 235: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	193, // 236: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	163, // 237: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	162, // 238: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	163, // 239: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	162, // 240: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	189, // 241: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	163, // 242: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	105, // 243: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	163, // 244: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	169, // 245: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	170, // 246: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	173, // 247: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	174, // 248: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	192, // 249: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 250: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	191, // 251: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	173, // 252: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	191, // 253: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	181, // 254: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	191, // 255: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 256: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	192, // 257: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 258: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	192, // 259: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	179, // 260: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	192, // 261: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	191, // 262: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	180, // 263: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	180, // 264: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	190, // 265: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	191, // 266: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	191, // 267: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	191, // 268: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	182, // 269: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	182, // 270: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	92,  // 271: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	93,  // 272: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	191, // 273: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	191, // 274: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 275: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 276: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 277: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 278: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 279: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 280: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 281: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 282: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 283: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 284: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 285: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	75,  // 286: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	78,  // 287: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 288: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	80,  // 289: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	82,  // 290: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	171, // 291: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 292: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	19,  // 293: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 294: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 295: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	85,  // 296: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	89,  // 297: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	177, // 298: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	97,  // 299: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	110, // 300: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	112, // 301: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	114, // 302: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	127, // 303: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	128, // 304: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	131, // 305: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	132, // 306: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	136, // 307: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	138, // 308: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	139, // 309: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	116, // 310: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	119, // 311: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	120, // 312: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	140, // 313: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	142, // 314: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	101, // 315: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	152, // 316: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	146, // 317: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	148, // 318: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	160, // 319: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	164, // 320: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	166, // 321: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 322: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	159, // 323: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	122, // 324: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	125, // 325: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	175, // 326: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 327: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 328: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 329: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 330: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 331: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 332: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 333: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 334: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 335: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 336: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	76,  // 337: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	79,  // 338: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 339: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	81,  // 340: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	83,  // 341: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	172, // 342: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 343: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	21,  // 344: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 345: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 346: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	86,  // 347: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	90,  // 348: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	178, // 349: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	98,  // 350: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	111, // 351: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	113, // 352: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	115, // 353: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	129, // 354: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	129, // 355: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	133, // 356: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	133, // 357: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	137, // 358: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	137, // 359: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	137, // 360: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	117, // 361: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	118, // 362: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	121, // 363: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	141, // 364: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	143, // 365: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	102, // 366: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	153, // 367: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	147, // 368: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	149, // 369: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	161, // 370: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	165, // 371: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	167, // 372: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 373: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	144, // 374: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	123, // 375: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	126, // 376: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	176, // 377: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 378: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	328, // [328:379] is the sub-list for method output_type
-	277, // [277:328] is the sub-list for method input_type
-	277, // [277:277] is the sub-list for extension type_name
-	277, // [277:277] is the sub-list for extension extendee
-	0,   // [0:277] is the sub-list for field type_name
+	77,  // 125: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
+	84,  // 126: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	192, // 127: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 128: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	191, // 129: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	191, // 130: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	191, // 131: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	191, // 132: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 133: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	191, // 134: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 135: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 136: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	88,  // 137: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	88,  // 138: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	87,  // 139: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 140: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 141: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	192, // 142: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 143: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	192, // 144: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 145: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	192, // 146: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	169, // 147: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 148: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 149: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	88,  // 150: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	193, // 151: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	193, // 152: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	193, // 153: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	193, // 154: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	92,  // 155: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	91,  // 156: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	91,  // 157: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	95,  // 158: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	95,  // 159: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	192, // 160: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 161: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	192, // 162: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	93,  // 163: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	94,  // 164: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	192, // 165: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	169, // 166: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	191, // 167: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	191, // 168: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	191, // 169: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	191, // 170: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 171: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	191, // 172: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	184, // 173: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	185, // 174: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	95,  // 175: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	95,  // 176: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	186, // 177: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	187, // 178: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	95,  // 179: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	95,  // 180: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	96,  // 181: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	96,  // 182: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 183: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	191, // 184: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	108, // 185: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	109, // 186: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	106, // 187: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	107, // 188: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	105, // 189: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	191, // 190: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	104, // 191: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	99,  // 192: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	100, // 193: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	98,  // 194: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	103, // 195: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	191, // 196: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	188, // 197: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	109, // 198: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	118, // 199: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	191, // 200: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	191, // 201: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	191, // 202: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	118, // 203: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	124, // 204: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	135, // 205: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	130, // 206: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	130, // 207: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	130, // 208: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	134, // 209: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	191, // 210: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	191, // 211: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	191, // 212: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	191, // 213: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	191, // 214: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	191, // 215: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	191, // 216: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	191, // 217: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	109, // 218: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	144, // 219: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	145, // 220: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	150, // 221: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	151, // 222: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	191, // 223: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	154, // 224: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	155, // 225: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	191, // 226: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	108, // 227: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 228: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	191, // 229: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	191, // 230: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	193, // 231: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	193, // 232: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	158, // 233: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 234: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 235: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	193, // 236: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	193, // 237: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	163, // 238: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	162, // 239: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	163, // 240: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	162, // 241: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	189, // 242: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	163, // 243: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	105, // 244: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	163, // 245: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	169, // 246: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	170, // 247: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	173, // 248: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	174, // 249: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	192, // 250: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	191, // 251: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	191, // 252: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	173, // 253: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	191, // 254: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	181, // 255: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	191, // 256: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	191, // 257: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	192, // 258: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	192, // 259: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	192, // 260: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	179, // 261: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	192, // 262: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	191, // 263: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	180, // 264: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	180, // 265: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	190, // 266: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	191, // 267: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	191, // 268: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	191, // 269: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	182, // 270: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	182, // 271: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	92,  // 272: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	93,  // 273: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	191, // 274: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	191, // 275: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 276: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 277: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 278: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 279: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 280: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 281: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 282: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 283: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 284: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 285: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 286: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	75,  // 287: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	78,  // 288: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 289: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	80,  // 290: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	82,  // 291: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	171, // 292: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 293: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	19,  // 294: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 295: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 296: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	85,  // 297: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	89,  // 298: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	177, // 299: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	97,  // 300: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	110, // 301: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	112, // 302: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	114, // 303: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	127, // 304: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	128, // 305: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	131, // 306: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	132, // 307: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	136, // 308: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	138, // 309: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	139, // 310: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	116, // 311: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	119, // 312: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	120, // 313: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	140, // 314: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	142, // 315: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	101, // 316: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	152, // 317: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	146, // 318: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	148, // 319: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	160, // 320: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	164, // 321: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	166, // 322: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 323: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	159, // 324: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	122, // 325: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	125, // 326: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	175, // 327: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 328: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 329: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 330: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 331: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 332: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 333: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 334: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 335: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 336: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 337: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	76,  // 338: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	79,  // 339: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 340: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	81,  // 341: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	83,  // 342: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	172, // 343: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 344: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	21,  // 345: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 346: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 347: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	86,  // 348: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	90,  // 349: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	178, // 350: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	98,  // 351: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	111, // 352: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	113, // 353: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	115, // 354: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	129, // 355: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	129, // 356: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	133, // 357: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	133, // 358: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	137, // 359: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	137, // 360: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	137, // 361: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	117, // 362: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	118, // 363: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	121, // 364: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	141, // 365: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	143, // 366: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	102, // 367: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	153, // 368: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	147, // 369: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	149, // 370: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	161, // 371: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	165, // 372: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	167, // 373: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 374: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	144, // 375: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	123, // 376: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	126, // 377: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	176, // 378: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 379: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	329, // [329:380] is the sub-list for method output_type
+	278, // [278:329] is the sub-list for method input_type
+	278, // [278:278] is the sub-list for extension type_name
+	278, // [278:278] is the sub-list for extension extendee
+	0,   // [0:278] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
