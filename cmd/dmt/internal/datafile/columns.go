@@ -85,18 +85,12 @@ func (c *columnIndexes) joinTimeCells(cells []string) string {
 // names a column that does not exist.
 func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, err error) {
 	c = noColumns
-	// Hide some columns from the search for well-known names, by blanking their names in a copy of
-	// the header. Nested JSON keys and the count column are always hidden. With --at, the
-	// --value-column is hidden too, because it may be called "time".
-	candidates := slices.Clone(header)
-	valueColumn := -1
-	if !d.At.IsZero() && d.ValueColumn != "" {
-		valueColumn, _ = findColumn(header, d.ValueColumn, "") // the second lookup below reports any error
-	}
 	var countErr error
 	c.countColumn, countErr = d.findCountColumn(header)
+
+	candidates := d.unflaggedNames(header)
 	for i, name := range header {
-		if d.isNestedKey[name] || i == valueColumn || i == c.countColumn {
+		if d.isNestedKey[name] {
 			candidates[i] = ""
 		}
 	}
@@ -130,6 +124,43 @@ func (d *formatDetector) findColumnsByName(header []string) (c columnIndexes, er
 	}
 	c.valueColumn, err = find(d.ValueColumn, "--value-column", names)
 	return c, cmp.Or(err, countErr)
+}
+
+// unflaggedNames returns the header without the names of the columns to which a flag gives a role. Every guess
+// chooses among the rest. --where gives no role.
+func (o *Options) unflaggedNames(header []string) []string {
+	names := slices.Clone(header)
+	for _, i := range o.flaggedColumns(header) {
+		names[i] = ""
+	}
+	return names
+}
+
+// flaggedColumns returns the columns to which a flag gives a role. The lookup of each role reports a missing one.
+func (o *Options) flaggedColumns(header []string) (columns []int) {
+	flags := []string{o.TimeColumn, o.NodeColumn, o.ValueColumn, o.CountColumn}
+	if !slices.Contains(header, o.TimeColumn) {
+		flags = append(flags[1:], strings.Split(o.TimeColumn, ",")...)
+	}
+	for _, label := range o.LabelColumns {
+		_, column := splitLabelFlag(label)
+		flags = append(flags, column)
+	}
+
+	for _, flag := range flags {
+		if flag == "" {
+			continue
+		}
+		if i, err := findColumn(header, flag, ""); err == nil {
+			columns = append(columns, i)
+		}
+	}
+	return columns
+}
+
+// hasRole reports whether column i is the time, the node, the value, the count or a label.
+func (c *columnIndexes) hasRole(i int, labels []labelColumn) bool {
+	return c.isTimeColumn(i) || i == c.nodeColumn || i == c.valueColumn || i == c.countColumn || hasLabelColumn(labels, i)
 }
 
 // findTimeColumns returns the indexes of the columns that hold the time. If timeFlag, the value of

@@ -3,6 +3,7 @@ package datafile
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -14,10 +15,12 @@ import (
 
 // A file of aggregated values has a count column, which says how often each row's value occurred.
 
-// countNames are the usual names of a count column, in the form that canonicalName returns. They
-// only cause a warning: such a column may as well hold another measurement.
-var countNames = strings.Fields("count counts cnt n weight frequency freq occurrences samples samplecount numsamples " +
-	"requests requestcount hits calls doccount countstar anzahl")
+// These are the usual names of a count column, in the form that canonicalName returns. They only raise a doubt: such a
+// column may as well hold another measurement. Under one of looseCountNames, it mostly does.
+var (
+	looseCountNames = strings.Fields("n weight frequency freq requests requestcount hits calls")
+	countNames      = append(strings.Fields("count counts cnt occurrences samples samplecount numsamples doccount countstar anzahl"), looseCountNames...)
+)
 
 // errCountWithColumnPerNode rejects a file in which one count would apply to the values of several
 // nodes.
@@ -100,52 +103,109 @@ func (f *fileFormat) parseCount(cell string) (uint64, error) {
 	return 0, fmt.Errorf("count %.40q is not a whole number", text)
 }
 
-// findCountCandidates returns the columns of the current header that are named like a count and have
-// no other role. There are none with --count-column.
-func (r *Reader) findCountCandidates() (columns []int) {
-	f := &r.format
-	if f.options.CountColumn != "" || f.formatOfOriginalFile != nil {
-		return nil
-	}
+// countWatcher looks for a count column that no flag has named.
+type countWatcher struct {
+	candidates []countCandidate // of the current header
+	unused     string           // name or number of a column below an earlier header that looks like counts
 
-	for i, name := range f.columnNames {
-		if !slices.Contains(countNames, canonicalName(lastKeyPathPart(name))) {
-			continue
-		}
-		if i != f.valueColumn && i != f.nodeColumn && !f.isTimeColumn(i) && !hasLabelColumn(r.labeller.columns, i) {
-			columns = append(columns, i)
-		}
-	}
-	return columns
+	hasAverages bool
+	lastUnix    int64
+	lastNode    string
+	sharesTime  bool // two consecutive rows have had the same time and node, as those of a histogram do
 }
 
-// onePattern matches 1, 1.0 and 1,00. With three zeros, the number could be a thousand.
-var onePattern = lazy.Regexp(`^1([.,]0{1,2}|[.,]0{4,})?$`)
+// countCandidate is a column that is named like a count, and has no role.
+type countCandidate struct {
+	index   int
+	flag    string // name or number
+	isLoose bool   // see looseCountNames
 
-// checkCountCandidates sets unusedCountColumn if a candidate has a number that would change the count
-// of the current row.
-func (r *Reader) checkCountCandidates(cells []string) {
-	if r.unusedCountColumn != "" {
+	rows        int
+	last        float64
+	isIndex     bool // each number is one more than the last
+	hasWeight   bool // a number is not 1
+	hasFraction bool
+}
+
+// findCandidates begins to watch the columns of a new header. There are none with --count-column.
+func (w *countWatcher) findCandidates(f *fileFormat, labels []labelColumn) {
+	w.unused = w.unusedColumn()
+	w.candidates = nil
+	w.hasAverages = f.hasAverages()
+	if f.options.CountColumn != "" {
 		return
 	}
 
-	for _, i := range r.countCandidates {
-		cell := normaliseCell(cells[i])
-		if !onePattern().MatchString(cell) && classifyCell(cell).isNumber() {
-			r.unusedCountColumn = columnNameOrNumber(r.format.columnNames, i)
-			return
+	for i, name := range f.columnNames {
+		name = canonicalName(lastKeyPathPart(name))
+		if slices.Contains(countNames, name) && !f.hasRole(i, labels) {
+			w.candidates = append(w.candidates, countCandidate{
+				index: i, flag: columnNameOrNumber(f.columnNames, i), isLoose: slices.Contains(looseCountNames, name), isIndex: true,
+			})
 		}
 	}
 }
 
-// UnusedCountColumn returns the value for --count-column if that flag is unset, and a column that
-// looks like a count was ignored. Otherwise it returns "", and so it does for a column of averages,
-// which weights do not turn into the values. Call it after all rows have been read.
+// thousandsPattern matches a number whose points or commas may all separate thousands.
+var thousandsPattern = lazy.Regexp(`^[1-9]\d{0,2}([.,]\d{3})+$`)
+
+func (w *countWatcher) addRow(row *Row, cells []string) {
+	if len(w.candidates) == 0 {
+		return
+	}
+	w.sharesTime = w.sharesTime || row.Unix == w.lastUnix && row.Node == w.lastNode
+	w.lastUnix, w.lastNode = row.Unix, row.Node
+
+	for i := range w.candidates {
+		c := &w.candidates[i]
+		cell := normaliseCell(cells[c.index])
+		if thousandsPattern().MatchString(cell) {
+			cell = strings.NewReplacer(".", "", ",", "").Replace(cell)
+		}
+		n, isNumber := parsePlainNumber(cell)
+		if !isNumber {
+			continue
+		}
+
+		c.isIndex = c.isIndex && (c.rows == 0 || n == c.last+1)
+		c.hasWeight = c.hasWeight || n != 1
+		c.hasFraction = c.hasFraction || n != math.Trunc(n)
+		c.last = n
+		c.rows++
+	}
+}
+
+// unusedColumn returns the name or number of a column that looks like counts, or "".
+func (w *countWatcher) unusedColumn() string {
+	for _, c := range w.candidates {
+		isOtherMeasurement := c.isLoose && (c.hasFraction || c.isIndex && c.rows > 2 || !w.sharesTime && !w.hasAverages)
+		if c.hasWeight && !isOtherMeasurement {
+			return c.flag
+		}
+	}
+	return w.unused
+}
+
+// doubtUnusedColumn raises a doubt if the rows seem to stand for several values each.
+func (w *countWatcher) doubtUnusedColumn(f *fileFormat) {
+	switch column := w.unusedColumn(); {
+	case column == "":
+	case f.hasAverages():
+		f.doubtf("%s seems to summarise the values that %.80q counts, and does not give their quantiles, even with weights: "+
+			"load the raw values, or add --count-column none for the quantiles of the averages", f.describeColumn(f.valueColumn), column)
+	default:
+		f.doubtf("the column %.80q may say how often each value occurred: use --count-column %s, or --count-column none if each row is one value",
+			column, shell.Quote(column))
+	}
+}
+
+// UnusedCountColumn returns the name or number of an ignored column that looks like counts, or "". Read refuses
+// such a file at its end.
 func (r *Reader) UnusedCountColumn() string {
-	if r.firstHeaderOfFile.hasAverages() {
+	if r.format.ignoresDoubts() {
 		return ""
 	}
-	return r.unusedCountColumn
+	return r.counts.unusedColumn()
 }
 
 // hasAverages reports whether the value column is named like a mean or median.

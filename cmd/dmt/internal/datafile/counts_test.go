@@ -1,8 +1,6 @@
 package datafile
 
 import (
-	"errors"
-	"io"
 	"strings"
 	"testing"
 )
@@ -94,35 +92,28 @@ func TestRead_RejectedRowsKeepTheirCounts(t *testing.T) {
 	wantRows(t, f.RejectedFileHeader()+"1795428000,a,2,5\n", Options{}, "1795428000 a 2 x5")
 }
 
-func TestReader_UnusedCountColumn(t *testing.T) {
-	f := func(text string, o Options, want string) {
+func TestRead_RefusesAnUnusedCountColumn(t *testing.T) {
+	f := func(text string, o Options, column string) {
 		t.Helper()
-		file, err := Open("-", strings.NewReader(text), o)
-		if err != nil {
-			t.Fatal(err)
+		if column != "" {
+			wantError(t, text, o, "use --count-column "+column+", or --count-column none")
+			o.CountColumn = noColumn
 		}
-		defer file.Close()
-
-		r, err := file.Rows(io.Discard)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer r.Close()
-
-		for err == nil {
-			_, err = r.Read()
-		}
-		if got := r.UnusedCountColumn(); got != want || !errors.Is(err, io.EOF) {
-			t.Errorf("UnusedCountColumn of %q = %q, %v; want %q", text, got, err, want)
-		}
+		wantWarning(t, text, o, "")
 	}
 	const text = "time,node,value,count\n1795428000,a,12,3\n"
 	f(text, Options{}, "count")
 	f("time\tnode\tvalue\tSampleCount\n1795428000\ta\t12\t3\n", Options{}, "SampleCount")
-	f(`{"time":1795428000,"node":"a","value":12,"data":{"weight":3}}`, Options{}, "data.weight")
+	f(strings.Repeat(`{"time":1795428000,"node":"a","value":12,"data":{"weight":3}}`+"\n", 2), Options{}, "data.weight")
 	f("time,node,value\n1795428000,a,12\n"+text, Options{}, "count")
+	f(text+"time,node,value\n1795428000,a,12\n", Options{}, "count")
+	f(csvTable("time,node,value,n", "a,1,1.000", "a,2,1.000"), Options{}, "n")
 
-	f("time,node,avgLatency,count\n1795428000,a,12,3\n", Options{ValueColumn: "avgLatency"}, "")
+	// Other measurements, and the numbers of the rows.
+	f("time,node,value,requests\n1795428000,a,12,30\n1795428060,a,12,50\n", Options{}, "")
+	f(csvTable("time,node,value,weight", "a,1,72.5", "a,2,80"), Options{}, "")
+	f(csvTable("time,node,value,n", "a,1,1", "a,2,2", "a,2,3"), Options{}, "")
+
 	f(text, withCounts, "")
 	f(text, Options{CountColumn: "none"}, "")
 	f(text, Options{ValueColumn: "count"}, "")

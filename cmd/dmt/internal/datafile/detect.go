@@ -161,7 +161,7 @@ func (d formatDetector) detectFromContent(sample []byte, whole bool) (fileFormat
 		return fileFormat{}, err
 	}
 	if first := firstJSONObjectLine(sample); requested == 0 && (first > 0 || start[0] == '{') {
-		return d.detectJSON(sample, whole, first)
+		return d.detectJSONLinesOrDocument(sample, whole, first)
 	}
 	if requested == 0 && start[0] == '[' && (bytes.HasPrefix(bytes.TrimLeft(start[1:], " \t\r\n"), []byte("{"))) {
 		return fileFormat{}, errors.New(insertFileName("file is a JSON array: run jq -c '.[]' FILE | dmt load - with the same flags", d.fileName))
@@ -348,20 +348,45 @@ func (d formatDetector) detectTable(rows []sampleRow, dia dialect) (f fileFormat
 }
 
 // recordDataLinesAboveHeader records the lines above the header that look like data. The Reader
-// rejects these lines, but skips all other lines above the header. This function also warns if a
-// skipped line has a time and a number.
+// rejects these lines, but skips all other lines above the header.
 func (f *fileFormat) recordDataLinesAboveHeader(above []sampleRow) {
-	skipped := 0
-	for _, r := range above {
-		if trimToFieldCount(&r.cells, f.fieldCount) && !isCommentRow(r) && f.looksLikeData(r.cells) {
+	title := 0
+	for i, r := range above {
+		fitted := r.cells
+		switch {
+		case trimToFieldCount(&fitted, f.fieldCount) && !isCommentRow(r) && f.looksLikeData(fitted), isRowOfOtherTable(above, i):
 			f.dataLinesAboveHeader = append(f.dataLinesAboveHeader, r.lineNumber)
-		} else if hasTimeAndNumber(r) && skipped == 0 {
-			skipped = r.lineNumber
+		case hasTimeAndNumber(r) && title == 0:
+			title = r.lineNumber
 		}
 	}
-	if skipped > 0 {
-		f.warnf("line %d has a time and a number, but is skipped like all lines above line %d, because it has other columns", skipped, f.firstDataLine)
+	if title > 0 {
+		f.warnf("line %d has a time and a number, but is skipped as a title of the table that begins in line %d", title, f.firstDataLine)
 	}
+}
+
+// isRowOfOtherTable reports whether rows[i] has a time and a number, and a neighbour that is its header or a like row.
+// Titles such as "From,DATE,Rows,0" and "To,DATE,Rows,9" are not alike, because they begin with different words.
+func isRowOfOtherTable(rows []sampleRow, i int) bool {
+	r := rows[i]
+	if !hasTimeAndNumber(r) {
+		return false
+	}
+
+	at := slices.IndexFunc(r.cells, func(cell string) bool { return classifyCell(cell).isTime() })
+	isLike := func(n int) bool {
+		return 0 <= n && n < len(rows) && bothLookLikeDataRows(r, rows[n]) && (at == 0 || r.cells[0] == rows[n].cells[0])
+	}
+	if isLike(i-1) || isLike(i+1) {
+		return true
+	}
+
+	for _, above := range slices.Backward(rows[:i]) {
+		if !bothLookLikeDataRows(r, above) {
+			return len(above.cells) == len(r.cells) && slices.Contains(timeNames, canonicalName(above.cells[at]))
+		}
+	}
+	return false
 }
 
 // isSeparatorLine reports whether a line has no letters or digits: it is empty, or has only

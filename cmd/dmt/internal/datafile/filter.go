@@ -1,10 +1,10 @@
 package datafile
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
@@ -20,9 +20,8 @@ type rowFilter struct {
 	// distinct quantity names seen so far in each column such as "metric", keyed by the column's
 	// canonical name
 	quantityNamesSeenByColumn map[string][]string
-	// columns to warn about, because they suggest that the rows measure different things
-	columnsWithMixedQuantities []quantityNameColumn
-	hasMatchedRow              bool // at least one row met all conditions
+	hasMatchedRow             bool // at least one row met all conditions
+	ignoresDoubtfulColumns    bool // only a column that certainly names the quantity fails the load
 }
 
 // whereCondition combines all --where flags for one column.
@@ -41,18 +40,18 @@ type whereCondition struct {
 type quantityNameColumn struct {
 	columnIndex         int
 	name, canonicalName string
-	// the load fails if the column names more than one quantity; if false, that only causes a
-	// warning
-	failsIfMixed bool
+	// the column's name leaves no doubt that different texts in it are different quantities
+	isCertain bool
+	// only the words of a cell are compared, because a message may quote numbers and IDs
+	isMessage bool
 	// cells that are URLs or paths are ignored, because they do not name a measured quantity
 	mayHoldURLs bool
 }
 
-// rejectsMixedQuantities reports whether a second distinct name in this column fails the load. It
-// never does if the column's first cell is a number or a JSON object. Such a column may hold a row
-// counter or labels.
-func (c *quantityNameColumn) rejectsMixedQuantities(firstCell string) bool {
-	return c.failsIfMixed && !isDigits(firstCell) && !strings.HasPrefix(firstCell, "{")
+// isDoubtful reports whether the column may as well describe a single quantity. So it may if its first cell is a
+// number or a JSON object, as that of a row counter or of labels is.
+func (c *quantityNameColumn) isDoubtful(firstCell string) bool {
+	return !c.isCertain || isDigits(firstCell) || strings.HasPrefix(firstCell, "{")
 }
 
 // parseWhereCondition splits COLUMN=VALUE or COLUMN!=VALUE.
@@ -63,7 +62,10 @@ func parseWhereCondition(text string) (column, value string, negated bool) {
 }
 
 func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
-	s := &rowFilter{quantityNamesSeenByColumn: map[string][]string{}}
+	s := &rowFilter{
+		quantityNamesSeenByColumn: map[string][]string{},
+		ignoresDoubtfulColumns:    f.options.confirmsOneQuantity || f.ignoresDoubts(),
+	}
 	header := headerOrEmptyNames(f.columnNames, f.fieldCount)
 	for _, text := range f.options.Where {
 		name, value, negated := parseWhereCondition(text)
@@ -106,9 +108,9 @@ type quantityColumnLikelihood int
 
 const (
 	notQuantityColumn quantityColumnLikelihood = iota
-	// a column such as "type" or "sensor"; if its cells differ, the load may print a warning
+	// a column such as "type" or "sensor", which matters only beside values without a name
 	possibleQuantityColumn
-	// a column such as "variable" or "counter"; if its cells differ, the load may fail
+	// a column such as "variable" or "counter"; likewise, but no flag confirms that it is harmless
 	likelyQuantityColumn
 	plainNameColumn // a column called "name", which holds the measurement in InfluxDB 1, but the URL in k6
 	certainQuantityColumn
@@ -156,25 +158,26 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 			confidences[i] = possibleQuantityColumn
 		}
 	}
-	// A column called "name" normally fails the load if its cells differ. Make an exception if the
-	// time, node and value columns all have their default names or are named by flags. The user
-	// then probably knows the file, and wants all rows.
-	o := &f.options
-	explicit := slices.Contains(f.columnNames, cmp.Or(o.TimeColumn, timeNames[0])) && slices.Contains(f.columnNames, cmp.Or(o.NodeColumn, nodeNames[0])) &&
-		slices.Contains(f.columnNames, cmp.Or(o.ValueColumn, valueNames[0]))
-	nameIsStrict := !explicit && !slices.Contains(confidences, certainQuantityColumn)
+
+	// Beside k6's "metric_name", the column "name" is that of the request.
+	hasMetricName := slices.ContainsFunc(f.columnNames, func(name string) bool { return canonicalName(name) == "metricname" })
 	for i, r := range confidences {
 		// The messages of a log may use one key, such as "duration", for different things.
 		isMessage := f.delimiter == 0 && isMessageKey(f.columnNames[i])
 		isCandidate := isMessage || r > likelyQuantityColumn || r != notQuantityColumn && generic
-		if !isCandidate || i == f.nodeColumn || i == f.valueColumn || f.nodeByColumn != nil && f.nodeByColumn[i] != "" ||
-			slices.ContainsFunc(s.conditions, func(c whereCondition) bool { return c.columnIndex == i && c.wantedValues != nil }) ||
-			slices.ContainsFunc(labels, func(l labelColumn) bool { return l.columnIndex == i }) {
+		if !isCandidate || r == plainNameColumn && hasMetricName || f.hasRole(i, labels) || f.nodeByColumn != nil && f.nodeByColumn[i] != "" ||
+			slices.ContainsFunc(s.conditions, func(c whereCondition) bool { return c.columnIndex == i && c.wantedValues != nil }) {
 			continue
 		}
-		strict := r == certainQuantityColumn || r == likelyQuantityColumn || r == plainNameColumn && nameIsStrict
-		s.quantityNameColumns = append(s.quantityNameColumns, quantityNameColumn{columnIndex: i, name: columnNameOrNumber(f.columnNames, i), canonicalName: canonicalName(f.columnNames[i]), failsIfMixed: strict,
-			mayHoldURLs: isMessage || r == plainNameColumn && (!generic || slices.Contains(confidences, certainQuantityColumn))})
+
+		s.quantityNameColumns = append(s.quantityNameColumns, quantityNameColumn{
+			columnIndex:   i,
+			name:          columnNameOrNumber(f.columnNames, i),
+			canonicalName: canonicalName(f.columnNames[i]),
+			isCertain:     r == certainQuantityColumn || r == likelyQuantityColumn,
+			isMessage:     isMessage,
+			mayHoldURLs:   isMessage || r == plainNameColumn && (!generic || slices.Contains(confidences, certainQuantityColumn)),
+		})
 	}
 }
 
@@ -222,31 +225,53 @@ type mixedQuantitiesError struct{ quantityNameColumn }
 
 func (e *mixedQuantitiesError) Error() string { return "different measurements in " + e.name }
 
-// checkSameQuantity checks that a row measures the same thing as the earlier rows, according to
-// columns such as "metric". A mismatch either returns a *mixedQuantitiesError or is recorded for a
-// warning, depending on the column.
-func (s *rowFilter) checkSameQuantity(cells []string) (err error) {
-	for _, column := range s.quantityNameColumns {
+// checkSameQuantity returns a *mixedQuantitiesError unless a row measures the same thing as the earlier rows, according
+// to columns such as "metric".
+func (s *rowFilter) checkSameQuantity(cells []string, valueColumn int) (err error) {
+	for i := range s.quantityNameColumns {
+		column := &s.quantityNameColumns[i]
 		cell, seen := strings.TrimSpace(cells[column.columnIndex]), s.quantityNamesSeenByColumn[column.canonicalName]
-		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 || len(seen) == maxListedItems && !column.rejectsMixedQuantities(seen[0]) {
+		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 {
 			continue
 		}
+
+		first := cell
+		if len(seen) > 0 {
+			first = seen[0]
+		}
+		lacksValue := valueColumn >= 0 && isMissingValue(normaliseCell(cells[valueColumn]))
+		isURL := strings.HasPrefix(cell, "/") || strings.Contains(cell, " /") || strings.Contains(cell, "://")
+		switch {
+		case column.isDoubtful(first) && (s.ignoresDoubtfulColumns || cell == "" || lacksValue), column.mayHoldURLs && isURL:
+			continue
+		case column.isMessage && len(seen) > 0 && haveSameWords(cell, first):
+			continue
+		case column.isCertain && len(seen) == 1 && isNextNumber(first, cell): // a column "measurement" that numbers the rows
+			seen[0] = cell
+			continue
+		}
+
 		if !slices.Contains(seen, cell) && len(seen) < maxListedItems {
-			if column.mayHoldURLs && (strings.HasPrefix(cell, "/") || strings.Contains(cell, " /") || strings.Contains(cell, "://")) {
-				continue
-			}
 			seen = append(seen, cell)
 			s.quantityNamesSeenByColumn[column.canonicalName] = seen
 		}
-		switch {
-		case len(seen) < 2:
-		case column.rejectsMixedQuantities(seen[0]):
-			err = cmp.Or(err, error(&mixedQuantitiesError{column}))
-		case !slices.ContainsFunc(s.columnsWithMixedQuantities, func(m quantityNameColumn) bool { return m.canonicalName == column.canonicalName }):
-			s.columnsWithMixedQuantities = append(s.columnsWithMixedQuantities, column)
+		if len(seen) > 1 && err == nil {
+			err = &mixedQuantitiesError{*column}
 		}
 	}
 	return err
+}
+
+// haveSameWords reports whether two messages differ only in words with digits.
+func haveSameWords(a, b string) bool {
+	hasDigit := func(word string) bool { return strings.ContainsAny(word, "0123456789") }
+	wordsA, wordsB := slices.DeleteFunc(strings.Fields(a), hasDigit), slices.DeleteFunc(strings.Fields(b), hasDigit)
+	return len(wordsA) > 0 && slices.Equal(wordsA, wordsB)
+}
+
+func isNextNumber(previous, next string) bool {
+	n, err := strconv.ParseInt(previous, 10, 64)
+	return err == nil && next == strconv.FormatInt(n+1, 10)
 }
 
 // mixedQuantitiesAdvice suggests flags for loading a file whose rows measure different things.
@@ -261,7 +286,12 @@ func (s *rowFilter) mixedQuantitiesAdvice(column quantityNameColumn) string {
 	if slices.Contains(s.quantityNamesSeenByColumn[column.canonicalName], "http_req_duration") {
 		value = "http_req_duration"
 	}
-	return fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(column.name+"="+value), shell.Quote(column.name))
+
+	advice := fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(column.name+"="+value), shell.Quote(column.name))
+	if column.isDoubtful(s.quantityNamesSeenByColumn[column.canonicalName][0]) {
+		advice += "; if they are one measurement, add --label-column none"
+	}
+	return advice
 }
 
 // mixedQuantitiesMessage returns the message of the error that ends a load because its rows measure
@@ -270,14 +300,16 @@ func (s *rowFilter) mixedQuantitiesMessage(e *mixedQuantitiesError) string {
 	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.quantityNamesSeenByColumn[e.canonicalName]), s.mixedQuantitiesAdvice(e.quantityNameColumn))
 }
 
-// mixedQuantityWarnings returns a warning for each column that suggests that the rows measure
-// different quantities.
-func (s *rowFilter) mixedQuantityWarnings() (warnings []string) {
-	for _, column := range s.columnsWithMixedQuantities {
-		warnings = append(warnings, fmt.Sprintf("the column %.80q has %s, all ingested into one metric. If these are different measurements, %s",
-			column.name, quoteList(s.quantityNamesSeenByColumn[column.canonicalName]), s.mixedQuantitiesAdvice(column)))
+// doubtSpelling raises a doubt if a value of --where occurs only in another case.
+func (s *rowFilter) doubtSpelling(f *fileFormat) {
+	for _, c := range s.conditions {
+		for _, value := range slices.Concat(c.wantedValues, c.excludedValues) {
+			i := slices.IndexFunc(c.otherValuesSeen, func(seen string) bool { return strings.EqualFold(seen, value) })
+			if i >= 0 && !c.wasValueSeen[value] {
+				f.doubtf("the column %.80q has %.40q, but not %.40q: write the value of --where as the file does", c.columnNameOrNumber, c.otherValuesSeen[i], value)
+			}
+		}
 	}
-	return warnings
 }
 
 // unmatchedConditionWarnings returns a warning for each --where value that no row had.

@@ -41,14 +41,29 @@ func TestRead_NamedColumnsDoNotMixMeasurements(t *testing.T) {
 	wantError(t, csvTable("time,host,value,metric", "a,1,x", "a,2,it's $(y)"), Options{}, `--where 'metric=it'\''s $(y)'`)
 
 	wantError(t, csvTable("time,host,value,name", "a,1,cpu", "a,2,mem"), Options{}, "--where name=mem")
-	wantWarning(t, csvTable("timestamp,node,value,name", "a,1,cpu", "a,2,mem"), Options{}, "--where name=mem")
-	wantWarning(t, csvTable("time,host,value,type", "a,1,cpu", "a,2,mem"), Options{}, "--where type=mem")
+	wantWarning(t, csvTable("time,host,metric_value,metric_name,name", "a,1,http,login", "a,2,http,cart"), Options{}, "")
+	wantWarning(t, csvTable("time,host,value,type", "a,1,cpu", "a,2,"), Options{}, "")
 	wantWarning(t, csvTable("time,host,latency,type,variable", "a,1,GET,x", "a,2,PUT,y"), Options{}, "")
 	wantWarning(t, csvTable("time,host,latency,name", "a,1,/cart", "a,2,http://shop/", "a,2,GET /pay"), Options{}, "")
 	wantError(t, csvTable("time,host,value,name", "a,1,/cpu/load", "a,2,/mem/bytes"), Options{}, "--where name=/mem/bytes")
 	wantError(t, csvTable("time,host,measure_value::double,measure_name", "a,1,cpu", "a,2,mem"), Options{}, "--where measure_name=mem")
-	wantWarning(t, csvTable("timestamp,node,value,measurement", "a,1,1", "a,2,2"), Options{}, `"1", "2"`)
-	wantWarning(t, `{"time":1795428000,"host":"a","value":1,"tags":{"metric":"x"}}`+"\n"+`{"time":1795428000,"host":"a","value":1,"tags":{"metric":"y"}}`, Options{}, "--where tags.metric=y")
+	wantWarning(t, csvTable("timestamp,node,value,measurement", "a,1,1", "a,2,2", "a,2,3"), Options{}, "")
+}
+
+func TestRead_RefusesLikelyMixturesUnlessConfirmed(t *testing.T) {
+	confirmed := Options{LabelColumns: []string{noColumn}}
+	f := func(text string) {
+		t.Helper()
+		wantError(t, text, Options{}, "add --label-column none")
+		wantWarning(t, text, confirmed, "")
+	}
+	f(csvTable("timestamp,node,value,name", "a,1,cpu", "a,2,mem"))
+	f(csvTable("time,host,value,type", "a,1,cpu", "a,2,mem"))
+	f(csvTable("time,host,value,sensor", "a,1,1", "a,2,2"))
+	f(csvTable("time,host,value,measurement", "a,1,1", "a,2,2", "a,3,1"))
+	f(`{"time":1795428000,"host":"a","value":1,"tags":{"metric":"x"}}` + "\n" + `{"time":1795428000,"host":"a","value":1,"tags":{"metric":"y"}}`)
+
+	wantError(t, csvTable("time,host,value,metric", "a,1,cpu", "a,2,mem"), confirmed, "would be mixed")
 }
 
 func TestRead_Where(t *testing.T) {
@@ -60,6 +75,7 @@ func TestRead_Where(t *testing.T) {
 	wantRows(t, text+"noon,a,4,404,GET\nnoon,a,4,200,GET\n", where("status=200"), rowsAtFixedTime("a 1", "rejected 7")...)
 
 	wantWarning(t, text, where("status=200", "method=GET"), "")
+	wantError(t, text, where("method!=put"), `has "PUT", but not "put"`)
 	wantWarning(t, text, where("status=2000"), `--where status=2000 matches no row; the column has "200", "201", "500", ""`)
 	wantWarning(t, text, where("status=200", "status=ok"), "--where status=ok matches no row")
 	wantWarning(t, text, where("status!=404"), "--where 'status!=404' excludes no row")
@@ -81,7 +97,7 @@ func TestRead_LabelColumns(t *testing.T) {
 	wantError(t, text, labels("m", "状态"), "--label-column 'NAME=状态'")
 	wantError(t, text, labels("m", "url", "url=host"), "a valid, unique label name")
 	wantError(t, text, labels(`m{url="x"}`, "url"), "given twice")
-	wantError(t, text, labels("m", "value"), "holds the values")
+	wantError(t, text, labels("m", "value"), `"value" is left out, because --label-column has it`)
 	wantError(t, text, labels("m", "path"), `no column "path"`)
 
 	var ids []string

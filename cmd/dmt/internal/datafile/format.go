@@ -53,6 +53,7 @@ type fileFormat struct {
 	rejectsUnknownUnits bool
 
 	warnings []string
+	doubt    error // see doubtf
 }
 
 func (d *formatDetector) newFormat(dia dialect) fileFormat {
@@ -168,7 +169,7 @@ func (r *Reader) DescribeFormat() string {
 		}
 	}
 	for _, column := range r.filter.quantityNameColumns {
-		if seen := r.filter.quantityNamesSeenByColumn[column.canonicalName]; column.failsIfMixed && !column.mayHoldURLs && len(seen) == 1 {
+		if seen := r.filter.quantityNamesSeenByColumn[column.canonicalName]; !column.mayHoldURLs && len(seen) == 1 && !column.isDoubtful(seen[0]) {
 			fmt.Fprintf(&b, " where %q is %s", intake.Shorten(column.name, 80), intake.Shorten(seen[0], 80))
 		}
 	}

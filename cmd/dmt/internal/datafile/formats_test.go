@@ -117,7 +117,9 @@ func TestRead_LaterHeaders(t *testing.T) {
 	f("1795428000,a,1\n1795428000,a,2\n", "value,time,host\n3,1795428000,a\n", ms, "a 1", "a 2", "a 3")
 	f("# hostname;timestamp;user\na;1795428000;1\n", "# hostname;timestamp;free\na;1795428000;2\n", ms, "a 1", "rejected 3", "rejected 4")
 	f(long, "time,host,latency_ms\nyesterday,a,n/a\n", ms, "a 1", "rejected 4")
-	wantWarning(t, csvTable("time,host,cpu,mem", "a,1,2")+long, Options{ValueColumn: "latency_ms"}, "line 2 has a time and a number")
+	f(csvTable("time,host,cpu,mem", "a,1,2"), long, Options{ValueColumn: "latency_ms"}, "rejected 2", "a 1")
+	f("1795428000,1\n1795428000,2\n", long, Options{ValueColumn: "latency_ms"}, "rejected 1", "rejected 2", "a 1")
+	f("From,2026-11-23,Rows,1\n", long, ms, "a 1")
 
 	wantWarning(t, csvTable("time,host,status,value", "a,200,1")+csvTable("time,host,code,value", "b,200,2"), Options{Where: []string{"status=200"}}, `no column "status"`)
 

@@ -84,9 +84,7 @@ func (g *columnGuesser) headerOrFirstRow() []string {
 	return g.header
 }
 
-func (g *columnGuesser) isColumnAssigned(i int) bool {
-	return g.isTimeColumn(i) || i == g.nodeColumn || i == g.valueColumn || i == g.countColumn || hasLabelColumn(g.labelColumns, i)
-}
+func (g *columnGuesser) isColumnAssigned(i int) bool { return g.hasRole(i, g.labelColumns) }
 
 // unassignedColumns returns the unused columns for which the callback returns true. A column is
 // unused unless it holds the time, node, value, count or a label. The first argument chooses between
@@ -103,6 +101,13 @@ func (g *columnGuesser) unassignedColumns(nested bool, matches func(i int) bool)
 func (g *columnGuesser) isNumberColumn(i int) bool { return g.columnKinds[i].isNumber() }
 
 func (g *columnGuesser) guessTimeColumn() error {
+	if err := g.findTimeInObject(); err != nil {
+		return err
+	}
+	if err := g.checkGuessedClock(); err != nil {
+		return err
+	}
+
 	if g.timeColumn < 0 {
 		isTime := func(i int) bool { return g.columnKinds[i].isTime() }
 		times := g.unassignedColumns(false, isTime)
@@ -114,7 +119,7 @@ func (g *columnGuesser) guessTimeColumn() error {
 		}
 		switch {
 		case len(times) == 0:
-			return noTimeColumnError(g.headerOrFirstRow())
+			return fmt.Errorf("%w%s", noTimeColumnError(g.headerOrFirstRow()), g.describeLabel(timeNames))
 		case len(times) > 1:
 			return ambiguousFormatErrorf("the columns %s could all be the time: choose one with --time-column%s", g.listColumns(times), g.suggestTimeOfDay(times))
 		case !g.At.IsZero() && g.columnKinds[times[0]] == kindUnixTime:
@@ -134,6 +139,24 @@ func (g *columnGuesser) guessTimeColumn() error {
 					g.columnName(g.timeColumn), g.columnName(i), shell.Quote(joinColumnNames(g.header, g.timeColumn, i)), shell.Quote(columnNameOrNumber(g.header, g.timeColumn)))
 			}
 		}
+	}
+	return nil
+}
+
+// findTimeInObject replaces a time column of JSON objects, such as {"$date": ...}, with the key that holds the time.
+func (g *columnGuesser) findTimeInObject() error {
+	if g.timeColumn < 0 || g.columnKinds[g.timeColumn] != kindText {
+		return nil
+	}
+
+	prefix := g.columnName(g.timeColumn) + "."
+	keys := g.unassignedColumns(true, func(i int) bool { return strings.HasPrefix(g.header[i], prefix) })
+	switch {
+	case len(keys) == 0:
+	case len(keys) == 1 && g.columnKinds[keys[0]].isTime():
+		g.timeColumn = keys[0]
+	default:
+		return ambiguousFormatErrorf("the time %.80q is an object with the keys %s: choose with --time-column", g.columnName(g.timeColumn), g.listColumns(keys))
 	}
 	return nil
 }
@@ -177,7 +200,18 @@ func (g *columnGuesser) guessNodeColumn() error {
 		}
 		wide = ", or use --wide if each column is a node"
 	}
-	return fmt.Errorf("no column for the node in %s: state the node of all rows with --node NAME, or name the column with --node-column%s", quoteList(g.headerOrFirstRow()), wide)
+	return fmt.Errorf("no column for the node in %s: state the node of all rows with --node NAME, or name the column with --node-column%s%s",
+		quoteList(g.headerOrFirstRow()), wide, g.describeLabel(nodeNames))
+}
+
+// describeLabel returns the end of a message if a label has one of the names that a missing role would go by, or "".
+func (g *columnGuesser) describeLabel(names []string) string {
+	for _, l := range g.labelColumns {
+		if slices.Contains(names, canonicalName(g.columnName(l.columnIndex))) {
+			return fmt.Sprintf("; %.80q is left out, because --label-column has it", l.columnNameOrNumber)
+		}
+	}
+	return ""
 }
 
 // valueColumnsByName returns the numeric columns whose name is a variant of a usual value name,
@@ -222,7 +256,7 @@ func (g *columnGuesser) guessValueColumn() error {
 	}
 	numbers = append(numbers, g.unassignedColumns(true, g.isNumberColumn)...)
 	if len(numbers) == 0 {
-		return fmt.Errorf("no column for the value in %s: name it with --value-column", quoteList(g.headerOrFirstRow()))
+		return fmt.Errorf("no column for the value in %s: name it with --value-column%s", quoteList(g.headerOrFirstRow()), g.describeLabel(valueNames))
 	}
 	return ambiguousFormatErrorf("the value could be in %s: choose the column with --value-column", g.listColumns(append(numbers, g.otherValueCandidates()...)))
 }

@@ -118,7 +118,7 @@ func (d *formatDetector) findLayoutAroundData(f *fileFormat, rows []sampleRow, f
 	if header >= 0 && headerErr == nil {
 		r := rows[header]
 		isRemark := header < first && isComment(r) && len(headerNames(r)) > max(fields, medianFieldCount(rows))
-		isAboveHeader := header < numeric && role == roleHeader && (len(r.cells) < min(2, fields) || isTitle(r) && !isComment(r))
+		isAboveHeader := header < numeric && role >= roleLikelyHeader && (len(r.cells) < min(2, fields) || isTitle(r) && !isComment(r))
 		if !isDigits(d.ValueColumn) || !isRemark && !isAboveHeader {
 			f.setHeader(r)
 			return rows[:header], rows[header+1:], nil
@@ -133,7 +133,7 @@ func (d *formatDetector) findLayoutAroundData(f *fileFormat, rows []sampleRow, f
 	}
 
 	// A header that lacks a flag's column. A title lacks it too, but is shorter than the data.
-	if headerErr != nil && role != roleHeader {
+	if headerErr != nil && role < roleLikelyHeader {
 		width := len(headerNames(rows[header]))
 		if width == fields || width > fields && !isComment(rows[header]) {
 			return nil, nil, headerErr
@@ -153,10 +153,10 @@ func (d *formatDetector) findLayoutAroundData(f *fileFormat, rows []sampleRow, f
 		return d.useHeader(f, rows, first-1)
 	case d.Header == WithHeader && numeric < 0:
 		return d.useHeader(f, rows, first)
-	case role == roleHeader:
-		return d.useNumericHeader(f, rows, numeric)
+	case role >= roleLikelyHeader:
+		return d.useNumericHeader(f, rows, numeric, role)
 	case role == roleUnclear && numeric == first:
-		f.warnf("line %d is taken for data, but may be a header. If it is, use --header; --no-header hides this warning", rows[first].lineNumber)
+		f.doubtHeader(rows[first])
 	}
 	return d.useNoHeader(f, rows, first)
 }
@@ -368,7 +368,8 @@ func (d *formatDetector) acceptIncompleteHeader(c columnIndexes, namedErr error,
 		// gives the user the error about that flag.
 		return c, c.timeColumn >= 0 || !slices.ContainsFunc(names, isNumericCell)
 	}
-	if c.timeColumn < 0 && len(below) > 0 && !d.hasNoTimeColumn && (names[0] == "" || len(names) > 2) && isTimeFollowedByNumbers(below[0].cells, len(names)) {
+	lacksTime := c.timeColumn < 0 && !d.hasNoTimeColumn && !slices.Contains(d.flaggedColumns(names), 0)
+	if lacksTime && len(below) > 0 && (names[0] == "" || len(names) > 2) && isTimeFollowedByNumbers(below[0].cells, len(names)) {
 		c.timeColumn = 0 // the first column is the time regardless of its name; pandas leaves its index unnamed
 	}
 	isData := func(r sampleRow) bool { return d.looksLikeDataRow(r.cells, usualFields) }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
 // unitFromName is the unit found in the name of a column or metric. At most one field is set.
@@ -47,7 +49,7 @@ var (
 	longDurationPattern = lazy.Regexp(`(?i)^\W*(time|t|zeit)\W*$|duration|dauer|elapsed|runtime|uptime|downtime|\bage\b|wait`)
 	// shortDurationPattern matches the names of quantities that are too short to be measured in
 	// minutes.
-	shortDurationPattern = lazy.Regexp(`(?i)latency|rtt|ping|jitter|^\s*min\s*$`)
+	shortDurationPattern = lazy.Regexp(`(?i)(^|[^a-z])(rtt|ping|jitter)`)
 	// attachedUnitPattern matches a unit attached directly to a duration word, as in durationms or
 	// RTTMs. Other words are not split, so that "CPUs" does not yield "us".
 	attachedUnitPattern = lazy.Regexp(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
@@ -183,7 +185,7 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 		// the values need no conversion.
 		return "", nil
 	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern().MatchString(f.columnNames[i]):
-		f.warnf("%q in the header of %s is interpreted as the minimum; use --unit min if it is the unit", stated.ambiguousWord, f.describeColumn(i))
+		// The word means the minimum.
 	case stated.ambiguousWord != "" && wanted.dimension == dimensionDuration:
 		unit := "UNIT"
 		if isUnit(stated.ambiguousWord) {
@@ -192,7 +194,8 @@ func (f *fileFormat) columnUnit(i int) (string, error) {
 		return "", ambiguousFormatErrorf("%.40q in the header of %s may or may not be the unit: use --unit %s, or --unit none to ingest the numbers unchanged",
 			stated.ambiguousWord, f.describeColumn(i), unit)
 	case stated.unrecognisedText != "" && wanted.dimension != noDimension:
-		f.warnf("%.40q in the header of %s is not recognised as a unit, so the numbers are ingested unchanged; see --unit", stated.unrecognisedText, f.describeColumn(i))
+		f.doubtf("%.40q in the header of %s is not a known unit: state the unit with --unit, or add --unit none to ingest the numbers unchanged",
+			stated.unrecognisedText, f.describeColumn(i))
 	}
 	return stated.knownUnit, nil
 }
@@ -227,16 +230,55 @@ func (f *fileFormat) setUnitConversions(requireUnit bool) error {
 	return nil
 }
 
-// findUnitColumn returns the index of the column that gives the unit of each value, or -1. If the
+// chooseUnitColumn sets the column that gives the unit of each value. A column that has a role is not it.
+func (f *fileFormat) chooseUnitColumn(rows []sampleRow) {
+	header := headerOrEmptyNames(f.columnNames, f.fieldCount)
+	flagged := f.options.flaggedColumns(header)
+	f.unitColumn = f.findUnitColumn(rows, func(i int) bool { return !f.hasRole(i, nil) && !slices.Contains(flagged, i) })
+}
+
+// checkUnitsInLabel examines a label that would otherwise be the column of units, and whose cells are all units.
+func (f *fileFormat) checkUnitsInLabel(rows []sampleRow, labels []labelColumn) {
+	i := f.findUnitColumn(rows, func(i int) bool { return hasLabelColumn(labels, i) })
+	if i < 0 || f.unitColumn >= 0 || f.options.Unit != "" || f.formatOfOriginalFile != nil {
+		return
+	}
+
+	var needsConversion string
+	for _, r := range rows {
+		cell := normaliseCell(r.cells[i])
+		if !isUnit(cell) && !isMissingValue(cell) {
+			return
+		}
+		if conversion, _ := findConversion(cell, f.numberParser.targetUnit); conversion != (unitConversion{}) {
+			needsConversion = cell
+		}
+	}
+
+	// A label with another name, as in team=unit, says that the cells only look like units.
+	isCalledUnit := slices.ContainsFunc(labels, func(l labelColumn) bool {
+		return l.columnIndex == i && strings.Contains(strings.ToLower(l.labelName), "unit")
+	})
+	switch {
+	case needsConversion == "":
+	case isCalledUnit && !f.hasUnit:
+		f.doubtf("%s is a label, so its %.40q would not be converted to %s: leave out that --label-column to convert the values, "+
+			"or add --unit none to ingest the numbers unchanged", f.describeColumn(i), needsConversion, f.numberParser.targetUnit)
+	default:
+		f.warnf("%s is a label, so its %.40q is not read as a unit", f.describeColumn(i), needsConversion)
+	}
+}
+
+// findUnitColumn returns the index of the candidate that gives the unit of each value, or -1. If the
 // file has a header, that column has a name such as unit or latency_unit. Otherwise it is the
 // column after the value column, provided that most of its cells are units.
-func (l *columnLayout) findUnitColumn(rows []sampleRow) int {
+func (l *columnLayout) findUnitColumn(rows []sampleRow, isCandidate func(int) bool) int {
 	if l.valueColumn < 0 {
 		return -1
 	}
 	next := l.valueColumn + 1
 	if l.columnNames == nil || isDigits(l.columnNames[l.valueColumn]) {
-		if next == l.fieldCount || next == l.nodeColumn {
+		if next == l.fieldCount || !isCandidate(next) {
 			return -1
 		}
 		known := 0
@@ -255,9 +297,39 @@ func (l *columnLayout) findUnitColumn(rows []sampleRow) int {
 	value := canonicalName(l.columnNames[l.valueColumn])
 	parent := canonicalName(l.columnNames[l.valueColumn][:strings.LastIndexByte(l.columnNames[l.valueColumn], '.')+1])
 	for _, name := range []string{value + "unit", parent + "unit", "unit", "timeunit", "uom", "unitofmeasure", "unitofmeasurement", "einheit"} {
-		if i := slices.IndexFunc(l.columnNames, func(n string) bool { return strings.TrimSuffix(canonicalName(n), "s") == name }); i >= 0 && i != l.nodeColumn {
+		if i := slices.IndexFunc(l.columnNames, func(n string) bool { return strings.TrimSuffix(canonicalName(n), "s") == name }); i >= 0 && isCandidate(i) {
 			return i
 		}
 	}
 	return -1
+}
+
+// handleUnknownUnit handles an unrecognised unit in the unit column. It rejects the row if other
+// rows have known units, and otherwise records the unit for doubtUnknownUnits.
+func (r *Reader) handleUnknownUnit(cell string) error {
+	if r.format.rejectsUnknownUnits {
+		return fmt.Errorf("unit %.40q is not known: convert the value to %s", cell, r.format.numberParser.targetUnit)
+	}
+	if len(r.unknownUnits) < maxListedItems && !slices.Contains(r.unknownUnits, cell) {
+		r.unknownUnits = append(r.unknownUnits, cell)
+	}
+	return nil
+}
+
+// doubtUnknownUnits raises a doubt if the column of units has several unknown ones, or one for a metric in a unit of
+// time. Beside a unit in the header or --unit, the column is about something else, such as departments.
+func (r *Reader) doubtUnknownUnits(f *fileFormat) {
+	units := r.unknownUnits
+	isDuration := lookupUnit(f.numberParser.targetUnit).dimension == dimensionDuration
+	if len(units) == 0 || len(units) == 1 && !isDuration || f.hasUnit || f.options.Unit != "" {
+		return
+	}
+
+	advice := "state the unit with --unit, or add --unit none to ingest the numbers unchanged"
+	if len(units) > 1 && f.unitColumn >= 0 {
+		column := columnNameOrNumber(f.columnNames, f.unitColumn)
+		advice = fmt.Sprintf("choose one, as with --where %s, keep them apart with --label-column %s, or add --unit none to mix the numbers",
+			shell.Quote(column+"="+intake.Shorten(units[0], maxKeyPathBytes)), shell.Quote(column))
+	}
+	f.doubtf("the column of units has %s, which cannot be converted: %s", quoteList(units), advice)
 }

@@ -38,10 +38,11 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	if err := f.checkEncoding(data); err != nil {
 		return err
 	}
-	if err := f.inferTimeFormat(data); err != nil {
+	if err := f.inferTimeFormat(data, labeller.columns); err != nil {
 		return err
 	}
-	if f.unitColumn = f.findUnitColumn(matching); f.formatOfOriginalFile != nil && 0 < f.formatOfOriginalFile.unitColumn && f.formatOfOriginalFile.unitColumn <= f.fieldCount && f.unitColumn < 0 {
+	f.chooseUnitColumn(matching)
+	if f.formatOfOriginalFile != nil && 0 < f.formatOfOriginalFile.unitColumn && f.formatOfOriginalFile.unitColumn <= f.fieldCount && f.unitColumn < 0 {
 		f.unitColumn = f.formatOfOriginalFile.unitColumn - 1
 	}
 	f.inferDecimalMark(data)
@@ -49,7 +50,10 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	if err := f.inferUnits(matching); err != nil {
 		return err
 	}
-	return f.checkSummaryTable(matching, labeller.columns)
+	f.checkUnitsInLabel(matching, labeller.columns)
+	f.checkNodesOfWideFile(matching, labeller.columns)
+	f.checkSummaryTable(matching, labeller.columns)
+	return nil
 }
 
 // checkEncoding returns an error if the node names show that the file is not UTF-8. That is the
@@ -150,21 +154,24 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 	if err := f.numberParser.chooseTargetUnit(stated, f.options.metricName()); err != nil {
 		return err
 	}
-	f.warnAboutTargetUnit(source, stated == "" && len(inUnit) > 1)
+	f.checkTargetUnit(source, stated == "" && len(inUnit) > 1)
 	f.hasUnit = stated != ""
 	return f.setUnitConversions(f.hasUnit && lookupUnit(stated).dimension == dimensionDuration)
 }
 
-// warnAboutTargetUnit warns if the metric name is unclear about the unit of the values, or
+// checkTargetUnit raises a doubt if the metric name is unclear about the unit of the values, or
 // contradicts it.
-func (f *fileFormat) warnAboutTargetUnit(source string, cellsDiffer bool) {
+func (f *fileFormat) checkTargetUnit(source string, cellsDiffer bool) {
 	inMetric := unitInName(f.options.metricName())
 	have, want := lookupUnit(source), lookupUnit(inMetric.knownUnit)
 	switch possibleUnit := inMetric.ambiguousWord + inMetric.unrecognisedText; {
-	case possibleUnit != "" && have.dimension == dimensionDuration && have != lookupUnit(possibleUnit):
-		f.warnf("%q in the name of the metric is not recognised as a unit, so values are ingested in %s; end the name in a unit such as _ms or _minutes", possibleUnit, source)
+	case strings.EqualFold(possibleUnit, "min") && shortDurationPattern().MatchString(f.options.metricName()): // the minimum
+	case possibleUnit != "" && have.dimension == dimensionDuration && have != lookupUnit(possibleUnit) && f.options.Unit != noUnit:
+		f.doubtf("%q in the name of the metric may or may not be a unit, and the values are in %s: "+
+			"end the name in a unit such as _ms or _minutes, or use --unit none to keep them so", possibleUnit, source)
 	case have.dimension == dimensionSize && want.dimension == dimensionDuration, have.dimension == dimensionDuration && want.dimension == dimensionSize:
-		f.warnf("the values are in %s, but the name of the metric states %s; see --value-column", source, inMetric.knownUnit)
+		f.doubtf("the values are in %s, but the name of the metric states %s: choose another --value-column or --metric, "+
+			"or add --unit none to ignore the unit of a header", source, inMetric.knownUnit)
 	case cellsDiffer && have.dimension == dimensionDuration && want.dimension == noDimension:
 		f.warnf("values are ingested in %s, the most frequent unit in the file. Another file may differ: end the name of the metric in a unit such as _ms", source)
 	}
@@ -204,7 +211,7 @@ func (f *fileFormat) applyTimeColumnZoneAndUnit() {
 	}
 }
 
-func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
+func (f *fileFormat) inferTimeFormat(data []sampleRow, labels []labelColumn) error {
 	f.timeParser = timeParser{format: f.options.TimeFormat, originOfRelativeTimes: f.options.At}
 	f.applyTimeColumnZoneAndUnit()
 	if f.timeColumn < 0 {
@@ -240,8 +247,8 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow) error {
 		return err
 	}
 
-	f.warnAboutLostTimeOfDay(data)
-	return f.checkZoneAndAMPMColumns(data[:min(len(data), kindSampleRows)])
+	f.checkLostTimeOfDay(data, labels)
+	return f.checkZoneAndAMPMColumns(data[:min(len(data), kindSampleRows)], labels)
 }
 
 // firstRowWithTime returns the first row whose time cell is a number, a date or a time of day, or
@@ -314,13 +321,13 @@ func (f *fileFormat) checkSampleHasUnambiguousTime(data []sampleRow) (first erro
 // checkZoneAndAMPMColumns returns an error if a part of the time seems to be in a separate column:
 // a time zone, or AM or PM. Ignoring that column would give wrong times. It checks the column after
 // the time, and columns with a name such as "timezone".
-func (f *fileFormat) checkZoneAndAMPMColumns(data []sampleRow) error {
+func (f *fileFormat) checkZoneAndAMPMColumns(data []sampleRow, labels []labelColumn) error {
 	parts := append([]int{f.timeColumn}, f.extraTimeColumns...)
 	zoneIsUnknown := f.options.Location == nil && f.headerZone() == ""
 	for i := range f.fieldCount {
 		named := f.columnNames != nil && slices.Contains([]string{"tz", "timezone", "utcoffset", "tzoffset"}, canonicalName(f.columnNames[i]))
-		follows := i == parts[len(parts)-1]+1 && f.delimiter != 0
-		if !named && !follows || f.isTimeColumn(i) || i == f.nodeColumn || i == f.valueColumn || i == f.countColumn {
+		follows := i == parts[len(parts)-1]+1 && f.delimiter != 0 && !hasLabelColumn(labels, i)
+		if !named && !follows || f.hasRole(i, nil) {
 			continue
 		}
 		for _, r := range data {

@@ -5,12 +5,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"slices"
 	"strings"
 	"unicode/utf8"
 
 	"github.com/tidwall/gjson"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
 const (
@@ -171,6 +174,77 @@ func (d *formatDetector) collectKeys(rows []sampleRow) []string {
 	return slices.Sorted(maps.Keys(d.isNestedKey))
 }
 
+// detectJSONLinesOrDocument is detectJSON, but names the list of rows if the file is a single object that wraps one.
+func (d formatDetector) detectJSONLinesOrDocument(sample []byte, whole bool, first int) (fileFormat, error) {
+	f, err := d.detectJSON(sample, whole, first)
+
+	// Some lines of an indented document may be objects, but they are not all its rows.
+	document := bytes.TrimSpace(sample)
+	isIndented := bytes.ContainsRune(document, '\n')
+	if err == nil && !isIndented || document[0] != '{' {
+		return f, err
+	}
+	decoder := json.NewDecoder(bytes.NewReader(document))
+	decodeErr := decoder.Decode(new(json.RawMessage))
+	isSingle := decodeErr == nil && !decoder.More() || !whole && errors.Is(decodeErr, io.ErrUnexpectedEOF)
+	if !isSingle {
+		return f, err
+	}
+
+	object := gjson.ParseBytes(document)
+	path, length := findLongestList(object, "")
+	switch {
+	case object.Get("status").Exists() && object.Get("data.result").Exists():
+		return f, d.prometheusResponseError()
+	case length == 0:
+		return f, err
+	}
+
+	advice := insertFileName("run jq -c "+shell.Quote(path+"[]")+" FILE | dmt load - with the same flags", d.fileName)
+	if isIndented {
+		return f, fmt.Errorf("file is one JSON object, whose longest list is %s: %s", path, advice)
+	}
+	return f, fmt.Errorf("%w; if the rows are in the list %s, %s", err, path, advice)
+}
+
+// findLongestList returns the path for jq and the length of the longest list of objects or numbers within a value. It
+// searches only the first element of each list.
+func findLongestList(value gjson.Result, path string) (longest string, length int) {
+	if len(path) > maxKeyPathBytes {
+		return "", 0
+	}
+
+	if value.IsArray() {
+		elements := value.Array()
+		if len(elements) == 0 {
+			return "", 0
+		}
+		longest, length = findLongestList(elements[0], path+"[0]")
+		if len(elements) >= length && (elements[0].IsObject() || elements[0].Type == gjson.Number) {
+			return path, len(elements)
+		}
+		return longest, length
+	}
+
+	if value.IsObject() {
+		value.ForEach(func(key, child gjson.Result) bool {
+			step := "." + key.Str
+			if !labelNamePattern().MatchString(key.Str) {
+				step = "." + key.Raw
+			}
+			if list, n := findLongestList(child, path+step); n > length {
+				longest, length = list, n
+			}
+			return true
+		})
+	}
+	return longest, length
+}
+
+func (d *formatDetector) prometheusResponseError() error {
+	return errors.New(insertFileName("file is a Prometheus API response: run "+prometheusToRowsCommand+" with the same flags", d.fileName))
+}
+
 // detectJSON finds the columns of a file of JSON lines. first is the line number of its first
 // object.
 func (d formatDetector) detectJSON(sample []byte, whole bool, first int) (fileFormat, error) {
@@ -190,7 +264,7 @@ func (d formatDetector) detectJSON(sample []byte, whole bool, first int) (fileFo
 		f.hasSketches = true
 		return f, nil
 	case has("status") && has("data.result"):
-		return f, errors.New(insertFileName("file is a Prometheus API response: run "+prometheusToRowsCommand+" with the same flags", d.fileName))
+		return f, d.prometheusResponseError()
 	}
 	all := make([]int, f.fieldCount)
 	for i := range all {

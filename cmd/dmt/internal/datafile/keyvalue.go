@@ -62,9 +62,10 @@ type keyValueCellReader struct {
 	valueColumn      int
 	columnByKey      map[string]int
 	columnByPosition map[int]int // by index in fields
-	messageColumns   []int       // read only for a warning, so they never make a line invalid
+	messageColumns   []int       // only compared between rows, so they never make a line invalid
 
-	cutKey string // a key whose text in single quotes has ended at a space
+	cutKey   string // a key whose text in single quotes has ended at a space
+	cutField int    // its 1-based position
 
 	fields []logField
 	cells  []string
@@ -115,7 +116,7 @@ func (r *keyValueCellReader) readCells(line string) (_ []string, err error) {
 		case cell != r.cells[column]:
 			err = fmt.Errorf("line has the key %.80q twice: remove one, or select the field by its number", field.key)
 		case strings.HasPrefix(field.value, "'") && strings.Count(cell, "'") == 1:
-			r.cutKey = r.names[column]
+			r.cutKey, r.cutField = r.names[column], i+1
 		}
 	}
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
 // firstFieldColumn is the column of a time that begins the line and has no key.
@@ -46,7 +47,8 @@ func (d formatDetector) detectTableOrKeys(sample []byte, whole bool) (fileFormat
 	switch {
 	case hasGuessedValue:
 		if keys.likelyValue != "" {
-			table.warnf("the value is taken from %s, not from the key %q; --value-column selects either", table.describeColumn(table.valueColumn), keys.likelyValue)
+			table.doubtf("the value could be in %s, or under the key %.80q: use --value-column %d or --value-column %s",
+				table.describeColumn(table.valueColumn), keys.likelyValue, table.valueColumn+1, shell.Quote(keys.likelyValue))
 		}
 		return table, nil
 	case d.namesKey(keys, sample, err):
@@ -118,7 +120,7 @@ func (f *fileFormat) missesUnitOfKey(rows []sampleRow) bool {
 		return false
 	}
 
-	if f.hasUnit || f.options.Unit != "" || f.numberParser.cellUnit != "" {
+	if f.hasUnit || f.options.Unit != "" || f.numberParser.cellUnit != "" || slices.Contains(f.options.flaggedColumns(f.columnNames), next) {
 		return false
 	}
 
@@ -268,7 +270,7 @@ func (d formatDetector) detectKeyValueLines(keys sampleKeys) (f fileFormat, err 
 		return f, err
 	}
 	rows := readKeyValueRows(keys.lines, f.columnNames, value)
-	f.warnOfCountries(rows, value)
+	f.doubtCountries(rows, value)
 	if len(rows) == 0 {
 		return f, fmt.Errorf("no line has the field %.80q: %s", d.ValueColumn, keys.adviseValue())
 	}
@@ -284,7 +286,7 @@ func (d formatDetector) detectKeyValueLines(keys sampleKeys) (f fileFormat, err 
 		}
 	}
 
-	if err := d.chooseTimeKey(names, kinds, value); err != nil {
+	if err := d.chooseTimeKey(names, kinds); err != nil {
 		return f, err
 	}
 	if f.columnIndexes, err = d.findColumnsByName(names); err != nil {
@@ -296,14 +298,19 @@ func (d formatDetector) detectKeyValueLines(keys sampleKeys) (f fileFormat, err 
 	return f, f.inferCellFormats(rows)
 }
 
-// warnOfCountries warns if the unit of a value is spelled like the code of a country.
-func (f *fileFormat) warnOfCountries(rows []sampleRow, valueColumn int) {
+// doubtCountries raises a doubt if the unit of a value is spelled like the code of a country, unless --unit confirms it.
+func (f *fileFormat) doubtCountries(rows []sampleRow, valueColumn int) {
+	key := f.columnNames[valueColumn]
 	for _, r := range rows {
-		if _, unit, _ := strings.Cut(r.cells[valueColumn], " "); unit == "US" || unit == "HR" {
-			f.warnf("%s after %.80q is read as a unit of time; if it is a country, give its field number to --label-column",
-				unit, f.columnNames[valueColumn])
-			return
+		_, unit, _ := strings.Cut(r.cells[valueColumn], " ")
+		if unit != "US" && unit != "HR" || lookupUnit(unit) == lookupUnit(f.options.Unit) {
+			continue
 		}
+
+		fields, _ := appendLogFields(nil, r.text)
+		position := 1 + slices.IndexFunc(fields, func(field logField) bool { return field == logField{value: unit} })
+		f.doubtf("%s after %.80q could be a unit of time or a country: use --unit %s, or --label-column country=%d", unit, key, strings.ToLower(unit), position)
+		return
 	}
 }
 
@@ -328,18 +335,24 @@ func readKeyValueRows(lines []sampleRow, names []string, valueColumn int) (rows 
 }
 
 // chooseTimeKey sets TimeColumn or hasNoTimeColumn, unless a flag has done so.
-func (d *formatDetector) chooseTimeKey(names []string, kinds []cellKind, valueColumn int) error {
+func (d *formatDetector) chooseTimeKey(names []string, kinds []cellKind) error {
 	if d.TimeColumn != "" || d.hasNoTimeColumn {
 		return nil
 	}
 
 	// A usual name is not enough, as time=12ms and at=info show. A time of day counts beside a date.
 	hasDate := slices.ContainsFunc(names, func(name string) bool { return canonicalName(name) == "date" })
+	unflagged := d.unflaggedNames(names)
 	candidates := make([]string, len(names))
-	for i, name := range names {
-		if i != valueColumn && (kinds[i].isTime() || hasDate && kinds[i].isText() && canonicalName(name) == "time") {
+	for i, name := range unflagged {
+		if kinds[i].isTime() || hasDate && kinds[i].isText() && canonicalName(name) == "time" {
 			candidates[i] = name
 		}
+	}
+
+	leading := kinds[0]
+	if unflagged[0] == "" {
+		leading = kindMissing
 	}
 
 	first, rest, err := findTimeColumns(names, candidates, "")
@@ -348,9 +361,9 @@ func (d *formatDetector) chooseTimeKey(names []string, kinds []cellKind, valueCo
 		return err
 	case first >= 0:
 		d.TimeColumn = joinColumnNames(names, append([]int{first}, rest...)...)
-	case kinds[0] == kindDate, kinds[0] == kindUnixTime && d.At.IsZero():
+	case leading == kindDate, leading == kindUnixTime && d.At.IsZero():
 		d.TimeColumn = firstFieldColumn
-	case kinds[0] == kindUnixTime:
+	case leading == kindUnixTime:
 		return ambiguousFormatErrorf("the lines begin with Unix times or other large numbers: if they are the times of the rows, leave out --at; if not, add --time-column none")
 	case d.At.IsZero():
 		return fmt.Errorf("%w: name its key or position with --time-column, or state the time of all rows with --at TIME", errNoTimeColumn)

@@ -133,8 +133,9 @@ func TestRead_TableWithKeysStaysATable(t *testing.T) {
 
 	wantRows(t, "1795428000,5,"+pingReply, Options{Node: "a"}, rowsAtFixedTime("a 5")...)
 	wantRows(t, "1795428000 "+pingReply, Options{Node: "a", ValueColumn: "2"}, rowsAtFixedTime("a 64")...)
-	wantRows(t, "1795428000 5 took=9ms", Options{Node: "a"}, rowsAtFixedTime("a 5")...)
-	wantWarning(t, "1795428000 5 took=9ms", Options{Node: "a"}, `not from the key "took"`)
+	wantError(t, "1795428000 5 took=9ms", Options{Node: "a"}, "use --value-column 2 or --value-column took")
+	wantRows(t, "1795428000 5 took=9ms", Options{Node: "a", ValueColumn: "2"}, rowsAtFixedTime("a 5")...)
+	wantRows(t, "1795428000 5 took=9ms", Options{Node: "a", ValueColumn: "took"}, rowsAtFixedTime("a 9")...)
 	wantWarning(t, "1795428000 5 status=200", Options{Node: "a"}, "")
 }
 
@@ -148,7 +149,7 @@ func TestRead_HeaderWithoutRows(t *testing.T) {
 
 func TestRead_AveragesWithCounts(t *testing.T) {
 	o := Options{Node: "a", At: time.Unix(1795428000, 0), ValueColumn: "Average"}
-	wantWarning(t, "Label,# Samples,Average,Max\nhome,90,120,900\ncart,10,300,1900\n", o, `the column "Average" seems to summarise`)
+	wantError(t, "Label,# Samples,Average,Max\nhome,90,120,900\ncart,10,300,1900\n", o, `the column "Average" seems to summarise`)
 }
 
 func TestRead_WordAfterTheValue(t *testing.T) {
@@ -164,9 +165,14 @@ func TestRead_WordAfterTheValue(t *testing.T) {
 		wantRows(t, accessLog(countries), o, rowsAtFixedTime("a 2", "a 2", "a 2")...)
 	}
 	wantRows(t, "ts=1795428000 rt=2000 MS\nts=1795428000 rt=2s OK\n", o, rowsAtFixedTime("a 2", "a 2")...)
-	wantRows(t, "ts=1795428000 rt=2000 US\nts=1795428000 rt=2 MS\n", o, rowsAtFixedTime("a 0.002", "a 0.002")...)
-	wantWarning(t, "ts=1795428000 rt=2 US\n", o, "if it is a country")
-	wantWarning(t, "ts=1795428000 rt=2 DE\nts=1795428000 rt=2 HR\n", o, "if it is a country")
+	wantError(t, "ts=1795428000 rt=2 US\n", o, "use --unit us, or --label-column country=3")
+	wantError(t, "ts=1795428000 rt=2 DE\nts=1795428000 rt=2 HR\n", o, "a unit of time or a country")
+
+	unit, country := o, o
+	unit.Unit = "us"
+	country.LabelColumns = []string{"country=3"}
+	wantRows(t, "ts=1795428000 rt=2000 US\nts=1795428000 rt=2 MS\n", unit, rowsAtFixedTime("a 0.002", "a 0.002")...)
+	wantRows(t, "ts=1795428000 rt=2 US\n", country, `1795428000 a 2 m_seconds{country="US"}`)
 
 	for _, units := range []string{"us us", "s ms", "ms - ms", "us us u"} {
 		wantError(t, accessLog(units), o, "state it with --unit")
@@ -175,14 +181,16 @@ func TestRead_WordAfterTheValue(t *testing.T) {
 	wantRows(t, accessLog("s ms"), o, rowsAtFixedTime("a 2", "a 0.002")...)
 }
 
-func TestRead_WarnsOfMixedMessages(t *testing.T) {
+func TestRead_RefusesMixedMessages(t *testing.T) {
 	const request, query = "ts=1795428000 msg=request took=40\n", "ts=1795428000 msg=query took=2\n"
 	o := Options{Node: "a", ValueColumn: "took"}
-	wantWarning(t, request+query, o, "--where msg=query")
-	wantWarning(t, `{"ts":1795428000,"message":"a","took":4}`+"\n"+`{"ts":1795428000,"message":"b","took":2}`, o, "--where message=b")
+	wantError(t, request+query, o, "--where msg=query")
+	wantError(t, `{"ts":1795428000,"message":"a","took":4}`+"\n"+`{"ts":1795428000,"message":"b","took":2}`, o, "--where message=b")
 	wantWarning(t, "ts=1795428000 msg=starting\n"+request, o, "")
 	wantWarning(t, "ts=1795428000 msg=/a took=1\nts=1795428000 msg=/b took=1\n", o, "")
-	wantRows(t, request+"ts=1795428000 msg=a msg=b took=2\n", o, rowsAtFixedTime("a 40", "a 2")...)
+	wantRows(t, request+"ts=1795428000 msg=request msg=b took=2\n", o, rowsAtFixedTime("a 40", "a 2")...)
+	wantWarning(t, "ts=1795428000 msg=\"job 17 done\" took=1\nts=1795428000 msg=\"job a4 done\" took=1\n", o, "")
+	wantRows(t, `{"ts":1795428000,"msg":"a","took":4}`+"\n"+`{"ts":1795428000,"msg":"stopping"}`, o, rowsAtFixedTime("a 4", "rejected 2")...)
 
 	o.Where = []string{"msg=request"}
 	wantWarning(t, request+query, o, "")
@@ -195,8 +203,9 @@ func TestRead_RepeatedKeyByItsPosition(t *testing.T) {
 	}
 }
 
-func TestRead_WarnsOfTextCutInSingleQuotes(t *testing.T) {
+func TestRead_RefusesTextCutInSingleQuotes(t *testing.T) {
 	const line = "ts=1795428000 msg='it is' request='GET /a' user='bob' took=5\n"
-	wantWarning(t, line, Options{Metric: "m", Node: "a", ValueColumn: "took", LabelColumns: []string{"request"}}, `"request" is read only up to`)
+	wantError(t, line, Options{Metric: "m", Node: "a", ValueColumn: "took", LabelColumns: []string{"request"}}, "select field 4 by its number")
+	wantWarning(t, line, Options{Metric: "m", Node: "a", ValueColumn: "took", LabelColumns: []string{"request=4"}}, "")
 	wantWarning(t, line, Options{Metric: "m", Node: "a", ValueColumn: "took", LabelColumns: []string{"user"}}, "")
 }

@@ -132,7 +132,7 @@ func (r *Reader) switchFormat(next fileFormat) {
 	r.format, r.headerErr, r.splitter.headerFieldCount = next, nil, next.fieldCount
 	r.labeller.resolveColumns(next.columnNames)
 	r.filter.resolveColumns(&r.format, r.labeller.columns)
-	r.countCandidates = r.findCountCandidates()
+	r.counts.findCandidates(&r.format, r.labeller.columns)
 	for _, c := range r.filter.conditions {
 		if c.columnIndex < 0 && c.wantedValues != nil {
 			r.format.warnf("--where leaves out the rows below a later header, which has no column %q", c.columnNameOrNumber)
@@ -166,13 +166,14 @@ func (l *columnLayout) findMatchingColumn(i int, names []string) int {
 // names.
 func (f *fileFormat) findColumnsOfMidFileHeader(first *firstHeaderInfo) (err error) {
 	f.columnIndexes = noColumns
+	unflagged := f.options.unflaggedNames(f.columnNames)
 	if first.timeColumn >= 0 {
 		f.timeColumn = first.findMatchingColumn(first.timeColumn, f.columnNames)
 		for _, i := range first.extraTimeColumns {
 			f.extraTimeColumns = append(f.extraTimeColumns, first.findMatchingColumn(i, f.columnNames))
 		}
 		if f.timeColumn < 0 || slices.Contains(f.extraTimeColumns, -1) {
-			if f.timeColumn, f.extraTimeColumns, _ = findTimeColumns(f.columnNames, f.columnNames, ""); f.timeColumn < 0 {
+			if f.timeColumn, f.extraTimeColumns, _ = findTimeColumns(f.columnNames, unflagged, ""); f.timeColumn < 0 {
 				return errors.New("header has no column for the time")
 			}
 		}
@@ -180,7 +181,7 @@ func (f *fileFormat) findColumnsOfMidFileHeader(first *firstHeaderInfo) (err err
 	if first.nodeByColumn != nil {
 		err = f.findNodeColumnsOfMidFileHeader(first)
 	} else {
-		err = f.resolveNodeAndValueColumns(first)
+		err = f.resolveNodeAndValueColumns(first, unflagged)
 	}
 	if err != nil {
 		return err
@@ -189,7 +190,7 @@ func (f *fileFormat) findColumnsOfMidFileHeader(first *firstHeaderInfo) (err err
 	if f.countColumn < 0 && first.countColumn >= 0 {
 		return fmt.Errorf("header has no count column that matches %s", first.describeColumn(first.countColumn))
 	}
-	f.unitColumn = f.findUnitColumn(nil)
+	f.chooseUnitColumn(nil)
 	// the file's first header was followed by a row of units, so expect such a row here too
 	if first.unitsRow != nil {
 		f.isAwaitingUnitsRow = true
@@ -198,10 +199,10 @@ func (f *fileFormat) findColumnsOfMidFileHeader(first *firstHeaderInfo) (err err
 	return f.applyHeaderZoneAndUnits(first)
 }
 
-func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
+func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo, unflagged []string) error {
 	if f.nodeColumn = first.findMatchingColumn(first.nodeColumn, f.columnNames); f.nodeColumn < 0 && f.options.NodeColumn != noColumn {
 		// if several columns match, the index is -1, as if none matched
-		f.nodeColumn, _ = findColumnByWellKnownName(f.columnNames, "", nodeNames)
+		f.nodeColumn, _ = findColumnByWellKnownName(unflagged, "", nodeNames)
 	}
 	if f.nodeColumn < 0 && f.options.Node == "" {
 		return errors.New("header has no column for the node")
@@ -212,7 +213,7 @@ func (f *fileFormat) resolveNodeAndValueColumns(first *firstHeaderInfo) error {
 	// This header lacks the value column of the first header. Accept a different column only if
 	// either column is called just "value". Specific names, such as latency and duration, may mean
 	// different measurements.
-	f.valueColumn, _ = findColumnByWellKnownName(f.columnNames, "", valueNames)
+	f.valueColumn, _ = findColumnByWellKnownName(unflagged, "", valueNames)
 	if f.valueColumn < 0 || first.columnNames != nil && nameWithoutUnitOrZone(f.columnNames[f.valueColumn]) != valueNames[0] && nameWithoutUnitOrZone(first.columnNames[first.valueColumn]) != valueNames[0] {
 		return fmt.Errorf("header has no value column that matches %s; load these rows with another --metric or --value-column", first.describeColumn(first.valueColumn))
 	}

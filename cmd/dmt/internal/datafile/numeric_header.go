@@ -18,6 +18,7 @@ type rowRole int
 const (
 	roleData rowRole = iota
 	roleUnclear
+	roleLikelyHeader // only its numbers speak for a header
 	roleHeader
 )
 
@@ -77,7 +78,7 @@ func (d *formatDetector) findNumericHeader(rows []sampleRow, first, maxBelow int
 
 	// A flag whose number is not a position can only mean a name.
 	role := d.compareWithRowsBelow(rows[at].cells, below)
-	if role == roleUnclear && d.hasFlaggedColumns(rows[at].cells) && !d.hasFlaggedColumns(make([]string, fields)) {
+	if role != roleData && d.hasFlaggedColumns(rows[at].cells) && !d.hasFlaggedColumns(make([]string, fields)) {
 		role = roleHeader
 	}
 	return at, role
@@ -146,9 +147,9 @@ func (d *formatDetector) compareWithRowsBelow(cells []string, below []sampleRow)
 	case hasEmptyCorner && arePositions && (ascend || hasIndexColumn(below)):
 		return roleHeader
 	case areSeries && (hasWord && len(numbers) > 2 || allUnlike && (hasWord || hasEmptyCorner)):
-		return roleHeader
+		return roleLikelyHeader
 	case allUnlike && (areYears || arePositions && len(numbers) > 2):
-		return roleHeader
+		return roleLikelyHeader
 	case hasWord, hasEmptyCorner && (areSeries || arePositions), areYears, arePositions && allUnlike:
 		return roleUnclear
 	}
@@ -239,9 +240,9 @@ func (c *columnSummary) isUnlike(number float64, isWhole bool) bool {
 	return isWhole && !c.hasWholeNumber || number < c.lowest-math.Abs(c.lowest)/2 || number > c.highest+math.Abs(c.highest)
 }
 
-// useNumericHeader takes rows[i] for the header. Without --header that is a guess, so it warns of
-// the row, and rejects a flag whose number is the name of one column and the position of another.
-func (d *formatDetector) useNumericHeader(f *fileFormat, rows []sampleRow, i int) (above, data []sampleRow, err error) {
+// useNumericHeader takes rows[i] for the header. Without --header that is a guess, so it rejects
+// a flag whose number is the name of one column and the position of another.
+func (d *formatDetector) useNumericHeader(f *fileFormat, rows []sampleRow, i int, role rowRole) (above, data []sampleRow, err error) {
 	if d.Header == WithHeader {
 		return d.useHeader(f, rows, i)
 	}
@@ -257,8 +258,15 @@ func (d *formatDetector) useNumericHeader(f *fileFormat, rows []sampleRow, i int
 		}
 	}
 
-	f.warnf("line %d is taken for the header, although it has numbers. If it is data, use --no-header; --header hides this warning", header.lineNumber)
+	// Among rows with times, one without is no data.
+	if role == roleLikelyHeader && d.hasNoTimeColumn {
+		f.doubtHeader(header)
+	}
 	return d.useHeader(f, rows, i)
+}
+
+func (f *fileFormat) doubtHeader(r sampleRow) {
+	f.doubtf("line %d could be a header or data: use --header or --no-header", r.lineNumber)
 }
 
 // isRepeatedHeader reports whether a line repeats the header. Without times, nothing else keeps a

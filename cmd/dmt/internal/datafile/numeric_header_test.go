@@ -27,28 +27,36 @@ func TestRead_HeaderWithNumbers(t *testing.T) {
 		t.Helper()
 		o := Options{ValueColumn: column, NodeColumn: noColumn}
 		wantValues(t, text, o, "20 21")
-		wantWarning(t, text, untimed(o), "is taken for the header")
+		wantWarning(t, text, untimed(o), "")
 
 		o.Header = WithHeader
 		wantValues(t, text, o, "20 21")
 		wantWarning(t, text, untimed(o), "")
+	}
+	doubtful := func(text string) {
+		t.Helper()
+		o := Options{ValueColumn: "3", NodeColumn: noColumn}
+		wantError(t, text, untimed(o), "use --header or --no-header")
+
+		o.Header = WithHeader
+		wantValues(t, text, o, "20 21")
 	}
 	f("run,16\n1,20\n2,21\n", "2")
 	f("Results,\nrun,16\n1,20\n2,21\n", "2")
 	f("Results\nrun,16\n20,1\n21,2\n", "1")
 	f("run 16\n1 20\nrun 16\n2 21\n", "2")
 	f("Dauer,16\n20,15\n21,17\n", "1")
-	f("Lauf,16,256\n1,0.5,20\n2,0.7,21\n", "3")
-	f("Lauf;16;32;64\n1;15;20;70\n2;17;21;60\n", "3")
-	f("host,50,99\nweb-1,2,20\nweb-2,3,21\n", "3")
-	f("Land,2025,2026\nDE,2,20\nFR,3,21\n", "3")
+	doubtful("Lauf,16,256\n1,0.5,20\n2,0.7,21\n")
+	doubtful("Lauf;16;32;64\n1;15;20;70\n2;17;21;60\n")
+	doubtful("host,50,99\nweb-1,2,20\nweb-2,3,21\n")
+	doubtful("Land,2025,2026\nDE,2,20\nFR,3,21\n")
 	f("Land,50%,90%\nDE,2,20\nFR,3,21\n", "3")
-	f("run,16,32,64\n,15,20,70\n,17,21,60\n", "3")
+	doubtful("run,16,32,64\n,15,20,70\n,17,21,60\n")
 	f("Lauf,16\n1,20\n2,21\n", "16")
 	f(",0,1\n0,20,5\n1,21,6\n", "0")
 	f(",0\n0,20\n1,21\n", "2")
 	f(",0,1\nx,1,20\ny,0,21\n", "3")
-	f("0,1,2\n0.5,1.5,20\n0.7,1.1,21\n", "3")
+	doubtful("0,1,2\n0.5,1.5,20\n0.7,1.1,21\n")
 
 	wantValues(t, "run,16\n1,2\n2,3\n3,4\nTotal,9\n", Options{ValueColumn: "2"}, "2 3 4 9")
 
@@ -68,17 +76,20 @@ func TestRead_HeaderWithNumbers(t *testing.T) {
 }
 
 func TestRead_UnusualFirstRowIsKept(t *testing.T) {
-	f := func(first, below, warning string) {
+	f := func(first, below, advice string) {
 		t.Helper()
-		o := Options{ValueColumn: "3", NodeColumn: noColumn}
-		wantValues(t, first+",4096\n"+below+",20\n"+below+",21\n", o, "4096 20 21")
-		wantWarning(t, first+",4096\n"+below+",20\n"+below+",21\n", untimed(o), warning)
+		text, o := first+",4096\n"+below+",20\n"+below+",21\n", Options{ValueColumn: "3", NodeColumn: noColumn}
+		if advice != "" {
+			wantError(t, text, untimed(o), advice)
+			o.Header = WithoutHeader
+		}
+		wantValues(t, text, o, "4096 20 21")
 	}
 	for _, first := range []string{"200,16", ",17", "-,16", "n/a,16", "NULL,16", "<1,16", "5ms,16"} {
 		f(first, "200,1", "")
 	}
 	for _, first := range []string{"timeout,16", "ERR,16", "warmup,16", "gateway,17", "main,1", "a3f9,8192"} {
-		f(first, "200,1", "may be a header")
+		f(first, "200,1", "use --header or --no-header")
 	}
 	f("server,16", "client,1", "")
 	f("us,16", "eu,1", "")
@@ -89,10 +100,10 @@ func TestRead_UnusualFirstRowIsKept(t *testing.T) {
 	wantValues(t, "threads,16\n,latency\n0,20\n1,21\n", Options{}, "20 21")
 	wantValues(t, "kind,ms\nkind,20\nother,21\n", Options{Where: []string{"kind=kind"}}, "20")
 	wantValues(t, "run,16\n1,20\nfailed,21\n", Options{ValueColumn: "2"}, "16 20 21")
-	wantValues(t, ",0\n200,1.5\n200,2.5\n", Options{ValueColumn: "2"}, "0 1.5 2.5")
-	wantValues(t, "0,1\n0.5,0.8\n1.5,0.1\n", Options{ValueColumn: "2"}, "1 0.8 0.1")
+	wantError(t, ",0\n200,1.5\n200,2.5\n", untimed(Options{ValueColumn: "2"}), "--no-header")
+	wantError(t, "0,1\n0.5,0.8\n1.5,0.1\n", untimed(Options{ValueColumn: "2"}), "--no-header")
 	wantValues(t, "0,1,2\n1,2,3\n0,1,3\n", Options{ValueColumn: "3"}, "2 3 3")
-	wantValues(t, "2025,2026\n2024,2027\n", Options{ValueColumn: "2"}, "2026 2027")
+	wantError(t, "2025,2026\n2024,2027\n", untimed(Options{ValueColumn: "2"}), "--no-header")
 	wantRows(t, "1795428000,run,16\n1795428000,1,20\n", Options{Node: "a", ValueColumn: "3"}, rowsAtFixedTime("a 16", "a 20")...)
 	wantRows(t, "noon,a,16\n1795428000,a,20\n", Options{}, rowsAtFixedTime("rejected 1", "a 20")...)
 }

@@ -31,6 +31,7 @@ func (f *File) OtherReadings() (readings []*File, _ error) {
 	// Another column has other measurements, so select this one by its position. The zero keeps the
 	// number from matching a name.
 	o := f.options
+	o.isOtherReading = true
 	if o.ValueColumn != "" && f.format.valueColumn >= 0 {
 		o.ValueColumn = "0" + strconv.Itoa(f.format.valueColumn+1)
 	}

@@ -12,8 +12,8 @@ import (
 )
 
 // A table of percentiles, running totals or statistics describes a distribution, but its rows are
-// not the values. Loading them would give wrong quantiles. Such a table is rejected only if no
-// measurements look like it, and otherwise gives a warning. DESIGN.md lists the rules.
+// not the values. Loading them would give wrong quantiles. Measurements can look like such a
+// table too, so a flag can confirm them. DESIGN.md lists the rules.
 
 const (
 	// minSummaryRows is the least number of rows from which such a table is recognised. With fewer,
@@ -59,26 +59,24 @@ type summaryRow struct {
 	value, count float64
 }
 
-// checkSummaryTable returns an error if the rows are a summary of the values, and warns if they may
-// be one. It examines the rows that share the time, the node and the labels of the first.
-func (f *fileFormat) checkSummaryTable(data []sampleRow, labels []labelColumn) error {
-	if f.nodeByColumn != nil || f.accessLogColumns != nil || f.formatOfOriginalFile != nil || f.options.CountColumn == noColumn {
-		return nil
+// checkSummaryTable raises a doubt if the rows may be a summary of the values.
+// It examines the rows that share the time, the node and the labels of the first.
+func (f *fileFormat) checkSummaryTable(data []sampleRow, labels []labelColumn) {
+	if f.nodeByColumn != nil || f.accessLogColumns != nil || f.ignoresDoubts() || f.options.confirmsCounts {
+		return
 	}
 	rows := f.collectFirstDistribution(data, labels)
 	if len(rows) < minSummaryRows {
-		return nil
+		return
 	}
 
 	for i := range f.fieldCount {
-		if i == f.valueColumn || i == f.countColumn {
-			continue
-		}
-		if err := cmp.Or(f.checkStatistics(rows, i), f.checkPercentiles(rows, i)); err != nil {
-			return err
+		if !f.hasRole(i, labels) {
+			f.checkStatistics(rows, i)
+			f.checkPercentiles(rows, i)
 		}
 	}
-	return f.checkRunningTotals(rows)
+	f.checkRunningTotals(rows)
 }
 
 // collectFirstDistribution returns the valid rows with the time, the node and the labels of the
@@ -112,10 +110,9 @@ func (f *fileFormat) collectFirstDistribution(data []sampleRow, labels []labelCo
 	return rows
 }
 
-// checkStatistics warns if column i names a different statistic in each row. The rows may as well
-// be the times of functions with these names, so it returns an error only for a table of pandas'
-// describe or of percentiles such as p99, and only if the values are in the order of their ranks.
-func (f *fileFormat) checkStatistics(rows []summaryRow, i int) error {
+// checkStatistics raises a doubt if column i names a different statistic in each row. The rows may as well be the
+// times of functions with these names, and are so if the values contradict the ranks.
+func (f *fileFormat) checkStatistics(rows []summaryRow, i int) {
 	var names []string
 	var ranked []sharePoint
 	hasWord := false
@@ -125,7 +122,7 @@ func (f *fileFormat) checkStatistics(rows []summaryRow, i int) error {
 			continue // pandas leaves the corner of its tables empty
 		}
 		if !statisticPattern().MatchString(name) || slices.Contains(names, name) {
-			return nil
+			return
 		}
 		names = append(names, name)
 		hasWord = hasWord || !isDigit(name[0])
@@ -141,23 +138,23 @@ func (f *fileFormat) checkStatistics(rows []summaryRow, i int) error {
 	}
 	decisive := []string{"mean", "avg", "average", "median", "50%", "p50", "p90", "p95", "p99", "p(90)", "p(95)"}
 	if !hasWord || len(names) < minSummaryRows || len(names) > maxListedItems || !slices.ContainsFunc(decisive, hasName) {
-		return nil
+		return
 	}
 
 	slices.SortFunc(ranked, func(a, b sharePoint) int { return cmp.Or(cmp.Compare(a.share, b.share), cmp.Compare(a.value, b.value)) })
-	isOrdered := slices.IsSortedFunc(ranked, func(a, b sharePoint) int { return cmp.Compare(a.value, b.value) })
-
-	hasPercentage := slices.ContainsFunc(names, func(name string) bool { return strings.HasSuffix(name, "%") })
-	isDescribe := hasPercentage && hasName("mean") && hasName("std") && hasName("min") && hasName("max")
-	isPercentiles := !hasPercentage && areUsualPercentiles(findUsualShares(ranked))
-
-	if isOrdered && (isDescribe || isPercentiles) {
-		return ambiguousFormatErrorf("%s has %s, so the rows are statistics, not measurements: load the raw values, or choose one row with --where %s; "+
-			"if each row is one value, add --count-column none", f.describeColumn(i), quoteList(names), shell.Quote(columnNameOrNumber(f.columnNames, i)+"="+names[len(names)-1]))
+	if slices.IsSortedFunc(ranked, func(a, b sharePoint) int { return cmp.Compare(a.value, b.value) }) {
+		last := columnNameOrNumber(f.columnNames, i) + "=" + names[len(names)-1]
+		f.doubtf("%s has %s, so the rows seem to be statistics, not measurements: load the raw values, or choose one row with --where %s; %s",
+			f.describeColumn(i), quoteList(names), shell.Quote(last), f.adviseConfirmation())
 	}
-	f.warnf("%s has %s, so the rows may be statistics, which then give wrong quantiles. "+
-		"If each row is one value, --count-column none hides this warning", f.describeColumn(i), quoteList(names))
-	return nil
+}
+
+// adviseConfirmation names the flag which says that the rows are no summary.
+func (f *fileFormat) adviseConfirmation() string {
+	if f.countColumn < 0 {
+		return "if each row is one value, add --count-column none"
+	}
+	return "if each row has its own count, use --count-column " + shell.Quote(ownCountsPrefix+columnNameOrNumber(f.columnNames, f.countColumn))
 }
 
 // shareOfStatistic returns the share of the values up to a statistic such as min, p99 or 75%. It
@@ -193,52 +190,29 @@ func areUsualPercentiles(usual []float64) bool {
 
 // checkPercentiles looks for percentiles or running totals in column i that contradict the weights
 // of the rows. Raw values with their ranks, and counts beside their totals, do not.
-func (f *fileFormat) checkPercentiles(rows []summaryRow, i int) error {
+func (f *fileFormat) checkPercentiles(rows []summaryRow, i int) {
 	name := f.canonicalNameOf(i)
 	isTotal := totalNamePattern().MatchString(name) || name == "totalcount"
 	if !isTotal && name != "" && !percentileNamePattern().MatchString(name) {
-		return nil
+		return
 	}
 	points := readShares(rows, i, isTotal)
 	if len(points) < minSummaryRows || sharesMatchCounts(points) {
-		return nil
+		return
 	}
 
-	// A report lists round percentiles and those of the tail, each once. Measurements with their ranks in
-	// a larger population, such as test scores, have any percentiles.
-	chosen, tail := 0, 0
-	for n, p := range points {
-		isNew := n == 0 || p.share > points[n-1].share
-		if p.share >= 0.95 || isNew && isAbout(20*p.share, math.Round(20*p.share)) {
-			chosen++
-		}
-		if 0.99 < p.share && p.share < 1 {
-			tail++
-		}
-	}
-	isReport := 3*chosen > 2*len(points) && points[0].share < 0.95
-
-	// The less the name says, the more the numbers must: 50%, 90% and 99% could also be levels of load.
+	// The less the name says, the more the numbers must: 50%, 60% and 75% could also be levels of load.
 	usual := findUsualShares(points)
 	isNamed := strings.Contains(name, "til")
 	isLikely := areUsualPercentiles(usual)
-	isPercentiles := !isTotal && (isNamed && len(usual) > 1 || isLikely)
-	isCertain := isPercentiles && isReport && (isNamed || tail > 1)
 	switch {
-	case isCertain && f.countColumn >= 0:
-		return fmt.Errorf("%s has percentiles that the counts in %s contradict, as running totals do: %s",
-			f.describeColumn(i), f.describeColumn(f.countColumn), differencesAdvice)
-	case isCertain:
-		return ambiguousFormatErrorf("%s has percentiles, so the rows are not measurements: load the raw values, or name the number of values "+
-			"in each row with --count-column; if each row is one value, add --count-column none", f.describeColumn(i))
-	case isPercentiles && f.countColumn >= 0:
-		f.warnf("%s looks like percentiles that the counts in %s contradict. If these are running totals, the quantiles are wrong: %s",
-			f.describeColumn(i), f.describeColumn(f.countColumn), differencesAdvice)
-	case (isNamed || isLikely || isTotal) && f.countColumn < 0:
-		f.warnf("%s looks like percentiles or running totals, but each row counts once, which then gives wrong quantiles. "+
-			"If each row is one value, --count-column none hides this warning", f.describeColumn(i))
+	case f.countColumn >= 0 && !isTotal && (isNamed && len(usual) > 1 || isLikely):
+		f.doubtf("%s has percentiles that the counts in %s contradict, as running totals do: %s; %s",
+			f.describeColumn(i), f.describeColumn(f.countColumn), differencesAdvice, f.adviseConfirmation())
+	case f.countColumn < 0 && (isNamed || isLikely || isTotal):
+		f.doubtf("%s has percentiles or running totals, so the rows seem not to be measurements: load the raw values, or name the number "+
+			"of values in each row with --count-column; %s", f.describeColumn(i), f.adviseConfirmation())
 	}
-	return nil
 }
 
 func (l *columnLayout) canonicalNameOf(i int) string {
@@ -317,29 +291,26 @@ func sharesMatchCounts(points []sharePoint) bool {
 }
 
 // checkRunningTotals looks for counts that never fall while the values rise.
-func (f *fileFormat) checkRunningTotals(rows []summaryRow) error {
+func (f *fileFormat) checkRunningTotals(rows []summaryRow) {
 	if f.countColumn < 0 {
-		return nil
+		return
 	}
 	slices.SortStableFunc(rows, func(a, b summaryRow) int { return cmp.Compare(a.value, b.value) })
 	rises := 0
 	for n := 1; n < len(rows); n++ {
 		if rows[n].count < rows[n-1].count {
-			return nil
+			return
 		}
 		if rows[n].count > rows[n-1].count {
 			rises++
 		}
 	}
 
-	// Prometheus calls the upper bound of a cumulative bucket "le". A column "running" may count processes.
+	// Prometheus calls the upper bound of a cumulative bucket "le".
 	name := f.canonicalNameOf(f.countColumn)
-	isNamed := totalNamePattern().MatchString(name) || f.canonicalNameOf(f.valueColumn) == "le"
-	switch {
-	case isNamed && name != "running" && rises+1 >= minSummaryRows:
-		return fmt.Errorf("%s has running totals, not the count of each value: %s", f.describeColumn(f.countColumn), differencesAdvice)
-	case rises+1 >= minRisingCounts, rises > 0 && (isNamed || name == "totalcount"):
-		f.warnf("the counts in %s never fall as the values rise. If they are running totals, the quantiles are wrong: %s", f.describeColumn(f.countColumn), differencesAdvice)
+	isNamed := totalNamePattern().MatchString(name) || name == "totalcount" || f.canonicalNameOf(f.valueColumn) == "le"
+	if rises+1 >= minRisingCounts || rises > 0 && isNamed {
+		f.doubtf("the counts in %s never fall as the values rise, so they seem to be running totals: %s; %s",
+			f.describeColumn(f.countColumn), differencesAdvice, f.adviseConfirmation())
 	}
-	return nil
 }

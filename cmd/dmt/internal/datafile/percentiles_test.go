@@ -41,12 +41,12 @@ func TestOpen_RejectsSummaries(t *testing.T) {
 	f("quantile;ms\n0,99;90\n0,9;20\n0,5;10\n", Options{ValueColumn: "ms"}, "has percentiles")
 	f(`{"quantile":0.5,"value":1}`+"\n"+`{"quantile":0.9,"value":2}`+"\n"+`{"quantile":0.99,"value":9}`, Options{}, "has percentiles")
 
-	f(",0\ncount,9.0\nmean,4.5\nstd,2.7\nmin,0.5\n25%,2.5\n50%,4.5\n75%,6.5\nmax,8.5\n", Options{}, "rows are statistics")
+	f(",0\ncount,9.0\nmean,4.5\nstd,2.7\nmin,0.5\n25%,2.5\n50%,4.5\n75%,6.5\nmax,8.5\n", Options{Header: WithHeader}, "to be statistics")
 	f("p50 1\np90 3\np99 9\n", Options{}, "--where 1=p99")
-	f("avg 2\nmax 20\nP999 12\np(99) 9\nmedian 1\n", Options{}, "rows are statistics")
+	f("avg 2\nmax 20\nP999 12\np(99) 9\nmedian 1\n", Options{}, "to be statistics")
 
-	f("le,count\n1,5\n2,50\n4,70\n+Inf,71\n", Options{ValueColumn: "le", CountColumn: "count"}, "has running totals")
-	f("ms,cum_count\n4,70\n2,50\n1,5\n", Options{CountColumn: "cum_count"}, "has running totals")
+	f("le,count\n1,5\n2,50\n4,70\n+Inf,71\n", Options{ValueColumn: "le", CountColumn: "count"}, "to be running totals")
+	f("ms,cum_count\n4,70\n2,50\n1,5\n", Options{CountColumn: "cum_count"}, "to be running totals")
 }
 
 func TestOpen_LoadsWhatOnlyResemblesASummary(t *testing.T) {
@@ -81,40 +81,31 @@ func TestOpen_LoadsWhatOnlyResemblesASummary(t *testing.T) {
 	f(quantiles, Options{Metric: "m", LabelColumns: []string{"quantile"}}, "")
 	wantWarning(t, "time,node,value,quantile\n1795428000,a,1,0.5\n1795428001,a,5,0.9\n1795428002,a,9,0.99\n", Options{}, "")
 
-	f("value,percentile\n1,12\n5,81\n9,83\n", Options{}, "looks like percentiles or running totals")
-	f("50,1\n90,5\n99,9\n", Options{ValueColumn: "2"}, "looks like percentiles or running totals")
-	f("value,cumulative\n1,80\n5,95\n9,100\n", Options{}, "looks like percentiles or running totals")
-	f("ms,count\n1,1\n2,2\n3,4\n4,8\n5,9\n6,10\n", withCounts, "never fall")
-	f("ms,total_count\n1,1\n2,2\n3,4\n", Options{CountColumn: "2"}, "never fall")
 	f("ms,count\n1,1\n2,2\n3,4\n", withCounts, "")
 	f("le,count\n1,5\n2,50\n4,70\n8,3\n", withCounts, "")
+
+	// The values contradict the ranks.
+	f("mean 4\nstd 9\nmin 2\n25% 31\n50% 30\n75% 32\nmax 3\n", Options{}, "")
+	f("p50 31\np90 30\np99 32\n", Options{}, "")
 }
 
-func TestOpen_OnlyWarnsOfADoubtfulSummary(t *testing.T) {
-	f := func(text string, o Options, warning string) {
+func TestOpen_RefusesADoubtfulSummaryUnlessConfirmed(t *testing.T) {
+	f := func(text string, o Options, confirmation string) {
 		t.Helper()
-		wantWarning(t, text, untimed(o), warning)
+		wantError(t, text, untimed(o), "--count-column "+confirmation)
+		o.CountColumn = confirmation
+		wantWarning(t, text, untimed(o), "")
 	}
-	const statistics, percentiles = "may be statistics", "looks like percentiles"
+	f("function,ms\ncount,12\nsum,15\navg,12\nmin,11\nmax,13\n", Options{}, "none")
+	f("P40 1\nP50 2\nP60 3\n", Options{}, "none")
+	f("50% 1\n75% 2\n90% 4\n99% 9\nmax 20\n", Options{ValueColumn: "2"}, "none")
 
-	const functions = "function,ms\ncount,12\nsum,15\navg,16\nmin,11\nmax,13\n"
-	f(functions, Options{}, statistics)
-	f(functions, Options{CountColumn: noColumn}, "")
-	wantValues(t, functions, Options{}, "12 15 16 11 13")
-	f("count 1\nmean 4\nstd 9\nmin 2\nmax 3\n", Options{}, statistics)
-	f("mean 4\nstd 9\nmin 2\n25% 31\n50% 30\n75% 32\nmax 3\n", Options{}, statistics)
-	f("p50 31\np90 30\np99 32\n", Options{}, statistics)
-	f("P40 1\nP50 2\nP60 3\n", Options{}, statistics)
+	f("value,percentile\n1,12\n5,81\n9,83\n", Options{}, "none")
+	f("50,1\n90,5\n99,9\n", Options{ValueColumn: "2"}, "none")
+	f("value,cumulative\n1,80\n5,95\n9,100\n", Options{}, "none")
+	f("pct,ms,count\n50%,1,3\n75%,2,9\n90%,4,2\n99%,9,5\n", Options{ValueColumn: "ms", CountColumn: "count"}, "each=count")
 
-	// Levels of load.
-	f("pct,ms\n50%,1\n75%,2\n90%,4\n99%,9\n", Options{ValueColumn: "ms"}, percentiles)
-	f("pct,ms,count\n50%,1,3\n75%,2,9\n90%,4,2\n99%,9,5\n", Options{ValueColumn: "ms", CountColumn: "count"}, percentiles)
-	f("50% 1\n75% 2\n90% 4\n99% 9\nmax 20\n", Options{ValueColumn: "2"}, statistics)
-
-	// Scores with their ranks in a larger population.
-	f("value,percentile\n51,50\n58,63\n64,71\n66,75\n70,82\n77,90\n", Options{}, percentiles)
-	f("value,percentile\n51,50\n52,50\n53,50\n66,75\n67,75\n77,90\n", Options{}, percentiles)
-	f("value,percentile\n80,95\n81,95\n85,97\n90,99\n91,99\n", Options{}, percentiles)
-
-	f("ms,running\n1,1\n2,2\n3,4\n", Options{CountColumn: "running"}, "never fall")
+	f("ms,count\n1,1\n2,2\n3,4\n4,8\n5,9\n6,10\n", withCounts, "each=count")
+	f("ms,total_count\n1,1\n2,2\n3,4\n", Options{CountColumn: "2"}, "each=total_count")
+	wantValues(t, "ms,running\n1,1\n2,2\n3,4\n", Options{CountColumn: "each=running"}, "1x1 2x2 3x4")
 }

@@ -1,6 +1,7 @@
 package datafile
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -41,8 +42,7 @@ type Reader struct {
 
 	linesWithoutValueKey int
 	zeroCountRows        int
-	countCandidates      []int  // unused columns that are named like a count
-	unusedCountColumn    string // name or number of a candidate that would have changed a count
+	counts               countWatcher
 }
 
 // Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
@@ -53,7 +53,7 @@ func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
 	if r.filter, r.labeller, err = r.format.newRowProcessors(); err != nil {
 		return nil, err
 	}
-	r.countCandidates = r.findCountCandidates()
+	r.counts.findCandidates(&r.format, r.labeller.columns)
 	if r.format.hasKeys {
 		r.keyValueReader = newKeyValueCellReader(r.format.columnNames, r.usedColumns(), r.format.valueColumn)
 		for _, c := range r.filter.quantityNameColumns {
@@ -75,7 +75,9 @@ func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
 func (r *Reader) usedColumns() []int {
 	f := &r.format
 	used := append([]int{f.timeColumn, f.nodeColumn, f.valueColumn, f.countColumn, f.unitColumn}, f.extraTimeColumns...)
-	used = append(used, r.countCandidates...)
+	for _, c := range r.counts.candidates {
+		used = append(used, c.index)
+	}
 	for _, c := range r.filter.conditions {
 		used = append(used, c.columnIndex)
 	}
@@ -97,11 +99,14 @@ func (r *Reader) Unterminated() bool { return r.splitter.rowLacksLineEnding }
 
 // Read returns the next row, or io.EOF after the last one. For an invalid row the error is a
 // *RejectedRow, and reading can continue. For a row with two interpretations it is an
-// *AmbiguousError.
+// *AmbiguousError, which also replaces io.EOF if the rows have raised a doubt.
 func (r *Reader) Read() (Row, error) {
 	row, err := r.readRow()
 	if err == nil {
 		return row, nil
+	}
+	if errors.Is(err, io.EOF) {
+		return Row{}, cmp.Or(r.checkDoubtsAtEnd(), err)
 	}
 	if rejected, ok := errors.AsType[*RejectedRow](err); ok && r.headerOfLastRejectedRow != r.format.headerText && r.headerErr == nil {
 		rejected.Header, r.headerOfLastRejectedRow = r.format.headerText, r.format.headerText
@@ -269,7 +274,7 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if !r.filter.matchAndRecord(cells) {
 		return row, errFiltered
 	}
-	if err := r.filter.checkSameQuantity(cells); err != nil {
+	if err := r.filter.checkSameQuantity(cells, f.valueColumn); err != nil {
 		return row, err
 	}
 	if f.countColumn >= 0 {
@@ -288,10 +293,10 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if f.nodeByColumn != nil {
 		return row, r.parseRowWithColumnPerNode(row, cells)
 	}
-	r.checkCountCandidates(cells)
 	if row.Node, err = r.parseNode(cells); err != nil {
 		return row, err
 	}
+	r.counts.addRow(&row, cells)
 	if f.unitColumn >= 0 {
 		if unit := normaliseCell(cells[f.unitColumn]); !isMissingValue(unit) && !isUnit(unit) {
 			if err := r.handleUnknownUnit(unit); err != nil {

@@ -66,7 +66,7 @@ func TestRead_RejectedRowsKeepOriginalFormat(t *testing.T) {
 	f(Options{Wide: true}, "time,x,y,note\n1795428000,1,2,a\n1795428000,1,2,b\n", "1795428000,3,XXX,7\n", "4")
 	f(none, "time,host,latency\n,,s\n1795428000,a,1\n", "1795428000,a,XXX\n", "2")
 	f(none, "time,host,latency_ms\n1795428000,a,1\n", "latency_s,time,host\nXXX,1795428000,a\n", "2")
-	f(none, `{"time":1795428000,"host":"a","celsius":1,"n":"x"}`+"\n"+`{"time":1795428000,"host":"a","celsius":1,"n":"x"}`+"\n", `{"time":1795428000,"host":"a","celsius":XXX,"n":5}`+"\n", "2")
+	f(none, `{"time":1795428000,"host":"a","celsius":1,"k":"x"}`+"\n"+`{"time":1795428000,"host":"a","celsius":1,"k":"x"}`+"\n", `{"time":1795428000,"host":"a","celsius":XXX,"k":5}`+"\n", "2")
 	f(Options{Node: "b", NodeColumn: "none", Location: time.FixedZone("+01:00", 3600), Metric: "m_ms", Unit: "s", LabelColumns: []string{"site=host"}, Where: []string{"code=200"}},
 		"time,host,value,code\n2026-11-23 11:00,shop,1,200\n", "2026-11-23 11:00,shop,XXX,200\n", "2")
 	f(Options{Node: "a", At: time.Unix(1795428000, 0), TimeColumn: "1", TimeFormat: "ms", ValueColumn: "2"}, "0, 1, 0\n", "5000, XXX, 0\n", "2")

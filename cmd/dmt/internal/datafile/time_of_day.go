@@ -13,8 +13,8 @@ import (
 )
 
 // A file may have the date in one column, and the time of day in another. If only the date is read, all values
-// of a day land at midnight. The rules of this file only name such a column. They never choose it, because the
-// times are part of a file's identity: a repeated load would count its values again.
+// of a day land at midnight. The rules of this file refuse such a file, and name the column. They never choose it,
+// because a small number may as well be something else.
 
 var (
 	// wholeHourPattern matches "9", "09", "9.0" and "9 PM".
@@ -95,19 +95,49 @@ const westmostOffsetSeconds = -12 * 3600
 // isPeriod reports whether the zone of a time can only be the end of a period, as in 14:00-15:00.
 func (d *parsedDate) isPeriod() bool { return d.utcOffsetSeconds < westmostOffsetSeconds }
 
-// warnAboutLostTimeOfDay warns if all sampled times are midnight, although another column has the time of day.
-func (f *fileFormat) warnAboutLostTimeOfDay(data []sampleRow) {
-	data = rowsBeforeSecondHeader(data, f.columnNames) // later rows may have another order of columns
+// checkGuessedClock examines a column "Time" that was joined to a column "Date" for its name alone. It may be a duration.
+func (g *columnGuesser) checkGuessedClock() error {
+	if g.TimeColumn != "" || len(g.extraTimeColumns) == 0 {
+		return nil
+	}
 
-	// The warning of the original file is enough for its rejected rows.
-	if f.formatOfOriginalFile != nil || !f.hasOnlyDates(data) {
+	clock := g.extraTimeColumns[0]
+	var hasJoinedTime bool
+	var wholeTimes, durations int
+	for _, r := range g.rows {
+		_, err := parseDate(g.joinTimeCells(r.cells))
+		hasJoinedTime = hasJoinedTime || err == nil
+		if d, err := parseDate(normaliseCell(r.cells[g.timeColumn])); err == nil && d.hour+d.minute+d.second > 0 {
+			wholeTimes++
+		}
+		if longClockPattern().MatchString(normaliseCell(r.cells[clock])) {
+			durations++
+		}
+	}
+
+	switch {
+	case !hasJoinedTime && 2*wholeTimes > len(g.rows):
+		g.extraTimeColumns = nil
+	case durations > 1 && !areFew(durations, len(g.rows)):
+		return ambiguousFormatErrorf("%.80q has more than 24 hours, so it may be a duration and not the time of day: use --time-column %s or --time-column %s",
+			g.columnName(clock), shell.Quote(columnNameOrNumber(g.header, g.timeColumn)), shell.Quote(joinColumnNames(g.header, g.timeColumn, clock)))
+	}
+	return nil
+}
+
+// checkLostTimeOfDay raises a doubt if all sampled times are midnight, although another column has the time of day.
+// --time-column confirms the dates.
+func (f *fileFormat) checkLostTimeOfDay(data []sampleRow, labels []labelColumn) {
+	data = rowsBeforeSecondHeader(data, f.columnNames) // later rows may have another order of columns
+	if f.ignoresDoubts() || !f.hasOnlyDates(data) {
 		return
 	}
 
 	data = data[:min(len(data), kindSampleRows)]
 	isCandidate := func(i int) bool {
-		isNumberedNode := i == f.nodeColumn && classifyCell(data[0].cells[i]).isNumber() // a clock may have been guessed as the node
-		return !f.isTimeColumn(i) && i != f.valueColumn && i != f.countColumn && !isNumberedNode
+		// A clock may have been guessed as the node.
+		mayBeClock := i == f.nodeColumn && f.options.NodeColumn == "" && !classifyCell(data[0].cells[i]).isNumber()
+		return mayBeClock || !f.hasRole(i, labels)
 	}
 	column := findTimeOfDayColumn(data, f.columnNames, f.timeColumn, isCandidate)
 	if column < 0 {
@@ -115,18 +145,22 @@ func (f *fileFormat) warnAboutLostTimeOfDay(data []sampleRow) {
 	}
 
 	pair := joinColumnNames(f.columnNames, slices.Concat([]int{f.timeColumn}, f.extraTimeColumns, []int{column})...)
-	remedy := "load the file with --time-column " + shell.Quote(pair)
+	remedy := "use --time-column " + shell.Quote(pair)
 
 	switch isDate := func(r sampleRow) bool { return classifyCell(r.cells[column]) == kindDate }; {
 	case slices.ContainsFunc(data, isDate):
-		remedy = "load the file with --time-column " + shell.Quote(columnNameOrNumber(f.columnNames, column))
+		remedy = "use --time-column " + shell.Quote(columnNameOrNumber(f.columnNames, column))
 	case !f.canJoin(data, column):
 		remedy = "rewrite the times as in 2026-11-23 and 09:00, with the start of each period, and " + remedy
 	}
 
-	f.warnf("all values of a day are put at midnight, because %s has only dates, but %s seems to have the time of day. "+
-		"If so, first delete any values that were loaded from this file, or they count twice. Then %s",
-		f.describeColumn(f.timeColumn), f.describeColumn(column), remedy)
+	dates := joinColumnNames(f.columnNames, append([]int{f.timeColumn}, f.extraTimeColumns...)...)
+	if f.options.TimeColumn == "" {
+		f.doubtf("%s has only dates, but %s seems to have the time of day: %s, or --time-column %s to put all values of a day at midnight",
+			f.describeColumn(f.timeColumn), f.describeColumn(column), remedy, shell.Quote(dates))
+		return
+	}
+	f.warnf("--time-column %s puts all values of a day at midnight, and leaves out %s", shell.Quote(dates), f.describeColumn(column))
 }
 
 // hasOnlyDates reports whether the sample has valid times, and all are midnight. A Unix time may be so in UTC too.
@@ -193,8 +227,15 @@ var (
 	// compactClockPattern matches "5", "930" and "1430".
 	compactClockPattern = lazy.Regexp(`^(([01]?\d|2[0-4])?[0-5])?\d$`)
 
-	// hourNamePattern matches the words of a name in lower case. "hours" is usually an amount.
-	hourNamePattern = lazy.Regexp(`\b(hour(ofday|ending|beginning)?|hr|hh|he|clock|stunde|uhr(zeit)?|heure|hora|ora|uur)\b`)
+	// longClockPattern matches a duration such as "25:30", which no clock shows.
+	longClockPattern = lazy.Regexp(`^(2[5-9]|[3-9]\d|\d{3,}):[0-5]\d`)
+	// bareHourPattern matches "9", "09.0" and "HE09".
+	bareHourPattern = lazy.Regexp(`^[A-Z]{0,2}([01]?\d|2[0-4])([.,]0+)?$`)
+
+	// These match the words of a name in lower case. "hours" is usually an amount, and "HR" may be a heart rate.
+	hourNamePattern      = lazy.Regexp(`\b(hour(ofday|ending|beginning)?|clock|stunde|uhr(zeit)?|heure|hora|ora|uur)\b`)
+	shortHourNamePattern = lazy.Regexp(`\b(hr|hh|he)\b`)
+	amountNamePattern    = lazy.Regexp(`\b(per|avg|average|mean|median|min|max|total|sum|duration|elapsed|latency|response|wait|moving|pace)\b|\b\d+ (hour|hr)\b`)
 )
 
 // holdsTimeOfDay reports whether a column has times of day, and not only midnight. Small numbers are common, so they
@@ -219,13 +260,17 @@ func holdsTimeOfDay(rows []sampleRow, dateColumn, column int, name string) bool 
 	}
 	isAfternoon := func(cell string) bool { return len(cell) == 4 && cell >= "1200" }
 
-	switch words := splitWords(name); {
-	case !slices.ContainsFunc(cells, isAfterMidnight):
+	switch words := strings.ToLower(strings.Join(splitWords(name), " ")); {
+	case !slices.ContainsFunc(cells, isAfterMidnight), amountNamePattern().MatchString(words):
 		return false
 	case allMatch(timeOfDayPattern()):
 		return true
-	case hourNamePattern().MatchString(strings.ToLower(strings.Join(words, " "))) && !slices.Contains(words, "per"):
+	case isTypicalValueUnit(unitInName(name).knownUnit):
+		return false
+	case hourNamePattern().MatchString(words):
 		return allMatch(leadingHourPattern())
+	case shortHourNamePattern().MatchString(words):
+		return allMatch(bareHourPattern())
 	case strings.Contains(strings.ToLower(name), "time") && allMatch(compactClockPattern()) && slices.ContainsFunc(cells, isAfternoon):
 		return true
 	}

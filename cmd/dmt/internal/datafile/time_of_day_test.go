@@ -34,9 +34,12 @@ func TestRead_NamesALostTimeOfDay(t *testing.T) {
 		t.Helper()
 		text, o := hourlyFile(header, layout), Options{Node: "n", ValueColumn: "Usage", TimeColumn: timeColumn}
 
-		// The rows stay those of earlier releases, so that a repeated load counts nothing twice.
-		wantRows(t, text, o, hourlyRows(0)...)
-		wantWarning(t, text, o, "delete any values that were loaded from this file, or they count twice. Then load the file with --time-column "+pair)
+		if timeColumn == "" {
+			wantError(t, text, o, "use --time-column "+pair+", or --time-column ")
+		} else {
+			wantRows(t, text, o, hourlyRows(0)...)
+			wantWarning(t, text, o, "puts all values of a day at midnight")
+		}
 
 		o.TimeColumn = strings.Trim(pair, "'")
 		wantRows(t, text, o, hourlyRows(3600)...)
@@ -56,11 +59,12 @@ func TestRead_NamesALostTimeOfDay(t *testing.T) {
 	const meter = "%[1]d.11.2026;%02[2]d:00;%[1]d.11.2026;%02[2]d:59;%[2]d"
 	f("Start date;Start clock;End date;End clock;Usage", meter, "Start date", "'Start date,Start clock'")
 	wantError(t, hourlyFile("Start date;Start clock;End date;End clock;Usage", meter), Options{Node: "n"}, "--time-column 'Start date,Start clock'")
-	wantWarning(t, hourlyFile("Start date;Start clock;End date;End clock;Usage", meter), Options{Node: "n", TimeColumn: "End date"}, "'End date,End clock'")
+	wantWarning(t, hourlyFile("Start date;Start clock;End date;End clock;Usage", meter), Options{Node: "n", TimeColumn: "End date"}, `leaves out the column "End clock"`)
 }
 
 func TestRead_SaysIfATimeOfDayMustBeRewritten(t *testing.T) {
 	o := Options{Node: "n", ValueColumn: "Usage", TimeColumn: "Date"}
+	detected := Options{Node: "n", ValueColumn: "Usage"}
 	for header, layout := range map[string]string{
 		"Date,Hour ending,Usage": "2026-11-%[1]d,%[3]d,%[2]d",
 		"Date,dep_time,Usage":    "2026-11-%[1]d,%[2]d30,%[2]d",
@@ -69,12 +73,12 @@ func TestRead_SaysIfATimeOfDayMustBeRewritten(t *testing.T) {
 		"Date,Heure,Usage":       "2026-11-%[1]d,%[2]dh30,%[2]d",
 		"Date,HE,Usage":          "2026-11-%[1]d,HE%02[3]d,%[2]d",
 		"Date,Clock,Usage":       "2026-11-%[1]d,%02[2]d3000,%[2]d",
-		"Date,Period,Usage":      "2026-11-%[1]d,%02[2]d:00-%02[3]d:00,%[2]d",
+		"Date,Period,Usage":      "2026-11-%[1]d 00:00,%02[2]d:00 - %02[3]d:00,%[2]d",
 	} {
 		wantRows(t, hourlyFile(header, layout), o, hourlyRows(0)...)
-		wantWarning(t, hourlyFile(header, layout), o, "rewrite the times")
+		wantError(t, hourlyFile(header, layout), detected, "rewrite the times")
 	}
-	wantWarning(t, hourlyFile("Date,Hour,Usage", "2026-11-%[1]dT00:00:00+01:00,%[2]d,%[2]d"), o, "rewrite the times")
+	wantError(t, hourlyFile("Date,Hour,Usage", "2026-11-%[1]dT00:00:00+01:00,%[2]d,%[2]d"), detected, "rewrite the times")
 }
 
 func TestRead_DoesNotTakeOtherColumnsForTheTimeOfDay(t *testing.T) {
@@ -88,6 +92,12 @@ func TestRead_DoesNotTakeOtherColumnsForTheTimeOfDay(t *testing.T) {
 	wantWarning(t, hourlyFile("Date,response_time,km_per_hour,Usage", "2026-11-%[1]d,1%02[2]d,%[1]d,%[2]d"), o, "")
 	wantWarning(t, hourlyFile("Date,node,Usage", "2026-11-%[1]d,%[2]d,%[2]d"), Options{}, "")
 	wantWarning(t, "Date,Store,Usage\n2026-11-23,13,1\n2026-11-23,14,1\n2026-11-23,15,1\n", o, "")
+	for _, name := range []string{"Avg HR", "HR", "Max hour", "response_time", "time_ms"} {
+		wantWarning(t, "Date,"+name+",Usage\n2026-11-23,1420,1\n2026-11-24,135,1\n", o, "")
+	}
+	for _, name := range []string{"Avg HR", "24 hr change", "Wait hour"} {
+		wantWarning(t, "Date,"+name+",Usage\n2026-11-23,14,1\n2026-11-24,13,1\n", o, "")
+	}
 
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
 	text := "Date,Retries,Hours,wait_time,response_time,HR,Usage\n"
@@ -105,7 +115,7 @@ func TestRead_WholeHours(t *testing.T) {
 	// The 24 below a later header is no hour.
 	joined := "Date,Hour,Usage\n2026-11-23,10,1\n2026-11-23,11,2\nDate,Usage,Hour\n2026-11-23,24,10\n2026-11-23,99,11\n"
 	wantRows(t, joined, o, "1795428000 n 1", "1795431600 n 2", "1795428000 n 24", "1795431600 n 99")
-	wantWarning(t, joined, Options{Node: "n", ValueColumn: "Usage"}, "--time-column Date,Hour")
+	wantError(t, joined, Options{Node: "n", ValueColumn: "Usage"}, "--time-column Date,Hour")
 
 	// A file with clocks has always rejected these rows.
 	wantRows(t, "Date,Hour,Usage\n2026-11-23,10:00,1\n2026-11-23,11,2\n", o, "1795428000 n 1", "rejected 3")
@@ -123,4 +133,14 @@ func TestOpen_RejectsPeriods(t *testing.T) {
 	wantError(t, hourlyFile("Date,Time,Usage", "2026-11-%[1]d,%02[2]d:00-%02[3]d:00,%[2]d"), o, `"2026-11-23 12:00-13:00" looks like a period`)
 	wantError(t, "Time,Usage\n2026-11-23 09:00-10:00,1\n2026-11-23 12:00-12:15,2\n", o, "looks like a period")
 	wantRows(t, "Time,Usage\n2026-11-22 22:00-12:00,1\n2026-11-24 00:00+14:00,2\n", o, "1795428000 n 1", "1795428000 n 2")
+}
+
+func TestRead_TimeMayBeADuration(t *testing.T) {
+	o := Options{Node: "n", ValueColumn: "km"}
+	wantRows(t, "Date,km,Time\n2026-11-23 10:00:00,1,21:30\n", o, "1795428000 n 1")
+
+	const days = "Date,km,Time\n2026-11-23,1,21:30\n2026-11-23,2,35:00\n2026-11-23,3,41:10\n"
+	wantError(t, days, o, "use --time-column Date or")
+	o.TimeColumn = "Date"
+	wantRows(t, days, o, "1795392000 n 1", "1795392000 n 2", "1795392000 n 3")
 }

@@ -138,14 +138,34 @@ func TestRead_HeaderUnitIsAppliedOrFails(t *testing.T) {
 	wantError(t, csvTable("time,host,Temp (°F)", "a,68"), Options{Metric: "temp_celsius"}, "cannot be converted")
 	wantRows(t, "1795428000,a,12,us\n", Options{Metric: "m_ms", NodeColumn: "2"}, rowsAtFixedTime("a 12")...)
 	wantWarning(t, csvTable("time,host,value", "a,900 ms", "a,1.1 s", "a,1.2 s"), Options{Metric: "m"}, "ingested in s")
-	wantWarning(t, csvTable("time,host,size_kb", "a,9"), Options{Metric: "m_ms", ValueColumn: "3"}, "the values are in kb")
+	wantError(t, csvTable("time,host,size_kb", "a,9"), Options{Metric: "m_ms", ValueColumn: "3"}, "the values are in kb")
 	wantWarning(t, csvTable("time,host,value", "a,9 ms"), Options{Metric: "m_ms", Unit: "s"}, "--unit has no effect")
 	wantRows(t, strings.Repeat(`{"time":1795428000,"host":"a","value":1}`+"\n", kindSampleRows)+`{"time":1795428000,"host":"a","value":2,"unit":"s"}`,
 		Options{Metric: "m_ms", Where: []string{"value=2"}}, rowsAtFixedTime("a 2000")...)
-	wantWarning(t, csvTable("time,host,RTT (min)", "a,2"), Options{Metric: "rtt_ms"}, "interpreted as the minimum")
+	wantWarning(t, csvTable("time,host,RTT (min)", "a,2"), Options{Metric: "rtt_ms"}, "")
 	wantError(t, csvTable("time,host,Latency (day)", "a,2"), seconds, "--unit none")
-	wantWarning(t, csvTable("time,host,Latency (blinks)", "a,2"), seconds, `"blinks"`)
-	wantWarning(t, csvTable("time,host,value,unit", "a,2,m/s", "a,2,knots"), Options{}, `"m/s", "knots"`)
 	wantWarning(t, csvTable("time,host,latency_ms", "a,2"), Options{Metric: "m_seconds", Unit: "us"}, "overrides the ms")
-	wantWarning(t, csvTable("time,host,latency_s", "a,2"), Options{Metric: "wait_min"}, "not recognised as a unit")
+}
+
+func TestRead_RefusesADoubtfulUnitUnlessConfirmed(t *testing.T) {
+	f := func(text string, o Options) {
+		t.Helper()
+		wantError(t, text, o, "--unit none")
+		o.Unit = noUnit
+		if rows, _, err := readAll(strings.NewReader(text), o); err != nil || !strings.HasPrefix(rows[0], "1795428000 a 2") {
+			t.Errorf("%q with --unit none gives %q, %v; want the value 2", text, rows, err)
+		}
+	}
+	ms := Options{Metric: "m_ms"}
+	f(csvTable("time,host,Latency (min)", "a,2"), ms)
+	f(csvTable("time,host,Latency (blinks)", "a,2"), ms)
+	f(csvTable("time,host,latency", "a,2")+csvTable("time,host,latency (blinks)", "a,2"), ms)
+	f(csvTable("time,host,value,unit", "a,2,blinks"), ms)
+	f(csvTable("time,host,value,unit", "a,2,m/s", "a,2,knots"), Options{})
+	f(csvTable("time,host,latency_s", "a,2"), Options{Metric: "wait_min"})
+	f(csvTable("time,host,size_kb", "a,2"), Options{Metric: "m_ms", ValueColumn: "3"})
+	f(csvTable("time,host,value,unit", "a,2,ms", "a,3,s"), Options{Metric: "m_ms", LabelColumns: []string{"unit"}})
+
+	wantWarning(t, csvTable("time,host,latency_ms,unit", "a,2,sales", "a,2,ops"), ms, "")
+	wantWarning(t, csvTable("time,host,rtt_ms", "a,2"), Options{Metric: "rtt_min"}, "")
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 )
 
 // A wide file has one column of values for each node.
@@ -178,4 +179,23 @@ func quantityInColumnName(name string) string {
 		return counter
 	}
 	return name[:strings.IndexAny(name, "{,")]
+}
+
+// checkNodesOfWideFile raises a doubt if --wide would merge the rows of several nodes that a column names.
+func (f *fileFormat) checkNodesOfWideFile(rows []sampleRow, labels []labelColumn) {
+	if f.nodeByColumn == nil || f.options.NodeColumn == noColumn {
+		return
+	}
+
+	for i, name := range f.columnNames {
+		if !slices.Contains(nodeNames, canonicalName(name)) || f.nodeByColumn[i] != "" || f.hasRole(i, labels) {
+			continue
+		}
+		rows := rowsBeforeSecondHeader(rows, f.columnNames)
+		isOtherNode := func(r sampleRow) bool { return r.cells[i] != rows[0].cells[i] && r.cells[i] != name }
+		if slices.ContainsFunc(rows, isOtherNode) {
+			f.doubtf("--wide takes each column of numbers for a node, but %s has several nodes too: replace --wide with --value-column, "+
+				"keep them apart with --label-column %s, or merge them with --node-column none", f.describeColumn(i), shell.Quote(columnNameOrNumber(f.columnNames, i)))
+		}
+	}
 }
