@@ -50,8 +50,8 @@ with other windows. Start remote write first, and import once its data has arriv
 Windows may come in any order, but the newest first is best. A hole in a merged series,
 and time that a silent sender may still bring, are filled only with --allow-overlap.
 
-It skips the time that dmt seems to have under other labels or nodes. Where it cannot
-tell, it warns, also with --dry-run, and --to ends the import before those values.
+It skips the time that dmt may have under other labels or nodes, and lists it in the
+summary, also with --dry-run. If those are other measurements, pass --allow-overlap.
 
 The --prometheus-upstream flags apply to the URL. See docs/import.md.`,
 		Example: `  dmt import http://prometheus:9090 --last 30d --dry-run
@@ -107,7 +107,7 @@ func (a *importArgs) parse(selectors []string, now time.Time) error {
 		return err
 	}
 
-	// Unlike a query, an import counts --last from now even with --to, so that the advice of its warning can be appended.
+	// Unlike a query, an import counts --last from now even with --to, so that appending --to only shortens it.
 	start, err := api.ParseSpan(a.last, a.from, "", now, time.UTC)
 	if err != nil {
 		return err
@@ -177,30 +177,13 @@ func runImport(ctx context.Context, s cli.Streams, a *importArgs, url string) (e
 	bar := cli.NewStepBar(s, activity, steps)
 	o.OnProgress = func(share float64) { bar.Set(int64(share * steps)) }
 
-	warnedFrom := make(map[string]int64)
-	o.OnOverlap = func(n *importer.NameResult) {
-		warnOfOverlap(bar.Above(), n)
-		warnedFrom[n.Name] = n.OverlapFrom
-	}
 	o.OnHole = func(name string) {
 		cli.Notef(bar.Above(), "warning: this window leaves a hole in some series of %s, which a later import may fill "+
 			"only with --allow-overlap. To avoid that, import the newest time first, and leave no time between windows.", cli.Cell(name))
 	}
 	result, err := importer.Run(ctx, o)
 	bar.Finish()
-
-	// Older slices may have shown that an overlap begins earlier.
-	for _, n := range result.Names {
-		if n.HasOverlap && n.OverlapFrom < warnedFrom[n.Name] {
-			warnOfOverlap(s.Err, n)
-		}
-	}
 	return a.summarise(s, result, err)
-}
-
-func warnOfOverlap(w io.Writer, n *importer.NameResult) {
-	cli.Notef(w, "warning: %s already has values in this time under other labels or nodes. If they are the same measurements, "+
-		"they count twice; --to %s ends the import before them.", cli.Cell(n.Name), window.FormatTime(n.OverlapFrom))
 }
 
 // summarise prints the result of an import, which failure may have cut short, and returns the command's error.

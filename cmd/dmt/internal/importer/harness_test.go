@@ -193,7 +193,6 @@ func optionsFor(t *testing.T, from *fakeSource, selectors ...string) Options {
 		Source: from, Cluster: new(countingCluster), Span: spanOf(0, 24*time.Hour),
 		OnProgress: func(float64) {},
 		OnHole:     func(name string) { t.Errorf("%s gets a hole", name) },
-		OnOverlap:  func(n *NameResult) { t.Errorf("%s has an overlap", n.Name) },
 	}
 	for _, text := range selectors {
 		s, err := ParseSelector(text)

@@ -67,8 +67,6 @@ type Options struct {
 
 	// OnProgress receives the finished share of the import, from 0 to 1.
 	OnProgress func(share float64)
-	// OnOverlap is called when a name first has an overlap, before that time is stored.
-	OnOverlap func(*NameResult)
 	// OnHole is called once for a name, before the import leaves a hole that only AllowOverlap may fill.
 	OnHole func(name string)
 
@@ -144,6 +142,7 @@ type nameImport struct {
 	options         remotewrite.Options
 	keptFromByWidth map[int64]int64
 	forgottenUntil  int64
+	survey          sourceSurvey // the latest
 
 	// isPlanned has the hash of each series that the source has shown. It is true once runs has those of the series.
 	isPlanned  map[uint64]bool

@@ -30,12 +30,11 @@ func (s *site) importValues(name string, from, to time.Duration) uint64 {
 }
 
 // dryRunWithAndWithoutMoves returns the number of values that an import would store, and that of one which takes
-// every run for live. Both may report an overlap.
+// every run for live.
 func (s *site) dryRunWithAndWithoutMoves(name string, from, to time.Duration) (with, without uint64) {
 	s.t.Helper()
 	o := s.options(name, from, to)
 	o.DryRun = true
-	o.OnOverlap = func(*NameResult) {}
 	with = mustRun(s.t, o).Names[0].Values
 
 	o.Cluster = clusterWithoutMoves{o.Cluster}
@@ -127,12 +126,12 @@ func TestRun_FillsAfterLiveDataThatStopsAtAWideBucket(t *testing.T) {
 				if s.keepsFleet {
 					sites[3].sendLive(name+"_old", lost, "instance", "moved")
 					s.moveFrom(sites[3], name)
+					s.scraped(name, lost, "instance", "moved")
 				}
 				s.scraped(name, slices.Concat(c.source, resumed), "instance", "a")
 				s.sendLive(name, slices.Concat(c.live, resumed[:1]), "instance", "a")
 
-				o := s.options(name, day, 26*hour)
-				o.OnOverlap = func(*NameResult) {}
+				o := s.options(name+`{instance="a"}`, day, 26*hour)
 				if got, want := int(mustRun(t, o).Names[0].Values), 10*(len(lost)-c.lostScrapes); got < want || got > 10*(len(lost)-1) {
 					t.Errorf("%s in rows of %v: imported %d values, want %d", name, s.rowWidth, got, want)
 				}
@@ -396,12 +395,12 @@ func TestRun_FillsAfterASlowerScraper(t *testing.T) {
 				name := fmt.Sprint("x", int(interval/minute))
 				s.sendLive(name+"_old", steady(0, hour, 3*hour), "instance", "moved")
 				s.moveFrom(s, name)
+				s.scraped(name, steady(0, hour, 3*hour), "instance", "moved")
 				s.scraped(name, scrapeEach(15*time.Second, hour+12*time.Second, 4*hour), "instance", "a")
 				s.scraped(name, restarted, "instance", "a")
 				s.sendLive(name, append(scrapeEach(interval, stop-hour, stop), restarted...), "instance", "a")
 
-				o := s.options(name, 2*hour, 3*hour)
-				o.OnOverlap = func(*NameResult) {}
+				o := s.options(name+`{instance="a"}`, 2*hour, 3*hour)
 				got, want := int(mustRun(t, o).Names[0].Values), int((3*hour-stop)/time.Second)
 				mayLose := 15
 				if s.keepsFleet { // the record of the other series makes the point pass for moved
@@ -425,7 +424,6 @@ func TestRun_FillsAfterARowThatIsOlderThanTheSource(t *testing.T) {
 		s.sendLive("x", slices.Concat(list[:150], steady(4*hour, 4*hour+5*time.Second, 4*hour+2*minute)), "instance", "a")
 
 		o := s.options("x", 2*hour+30*minute, 3*hour)
-		o.OnOverlap = func(*NameResult) {}
 		if got := mustRun(t, o).Names[0].Values; got != 280 {
 			t.Errorf("imported %d values, want those of all 29 scrapes but the first", got)
 		}

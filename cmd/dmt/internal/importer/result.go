@@ -29,11 +29,6 @@ type NameResult struct {
 
 	// Outcomes lists the points that were left out or are in doubt. Points is 0 for those that were not read.
 	Outcomes []*dmtv1.ImportOutcome
-
-	// If HasOverlap is set, the cluster has values of the name in the imported time, in series that the source
-	// lacks. OverlapFrom is the time of their first value.
-	HasOverlap  bool
-	OverlapFrom int64
 }
 
 func (r *NameResult) skip(reason outcome.Reason, points uint64) {

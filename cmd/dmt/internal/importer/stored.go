@@ -97,28 +97,74 @@ func (n *nameImport) planSlice(ctx context.Context, s *slice) error {
 		return sourceError{err}
 	}
 
-	request := &dmtv1.PlanImportRequest{Name: s.name, From: s.span.From, To: s.span.To, SeriesHashes: hashes}
-	request.LabelHashes, request.CommonLabels = summariseLabels(byHash)
-	plan, err := n.Cluster.PlanImport(ctx, request)
-	if err != nil {
-		return err
-	}
-	if plan.GetDoubtFrom() != 0 {
-		s.doubt = window.Span{From: plan.GetDoubtFrom() - edgeSeconds, To: s.span.To}
+	if !n.AllowOverlap {
+		request := &dmtv1.PlanImportRequest{Name: s.name, From: s.span.From, To: s.span.To, SeriesHashes: hashes}
+		request.LabelHashes, request.CommonLabels = summariseLabels(byHash)
+		if err := n.findDoubtfulTime(ctx, s, request); err != nil {
+			return err
+		}
 	}
 
 	if !n.hasHole && slices.ContainsFunc(s.streams, func(st *stream) bool { return n.leavesHole(s, st) }) {
 		n.hasHole = true
 		n.OnHole(s.name)
 	}
+	return nil
+}
 
-	switch {
-	case !plan.GetHasOtherSeries():
-	case n.result.HasOverlap:
-		n.result.OverlapFrom = min(n.result.OverlapFrom, plan.GetOtherSeriesFrom())
-	default:
-		n.result.HasOverlap, n.result.OverlapFrom = true, plan.GetOtherSeriesFrom()
-		n.OnOverlap(n.result)
+// findDoubtfulTime sets the time of a slice in which stored series that the source lacks may have its values.
+func (n *nameImport) findDoubtfulTime(ctx context.Context, s *slice, request *dmtv1.PlanImportRequest) error {
+	plan, err := n.Cluster.PlanImport(ctx, request)
+	if err != nil || plan.GetDoubtFrom() == 0 && !plan.GetHasOtherSeries() {
+		return err
+	}
+
+	// A selector hides series of the source. So does the span of the slice, if they share a wide bucket with it.
+	if err := n.surveySource(ctx, s); err != nil {
+		return sourceError{err}
+	}
+	request.SeriesHashes = slices.Concat(request.SeriesHashes, n.survey.hashes)
+	if plan, err = n.Cluster.PlanImport(ctx, request); err != nil {
+		return err
+	}
+
+	from := cmp.Or(plan.GetDoubtFrom(), window.MaxTime)
+	if plan.GetHasOtherSeries() {
+		from = min(from, plan.GetOtherSeriesFrom())
+	}
+	if from != window.MaxTime {
+		s.doubt = window.Span{From: from - edgeSeconds, To: s.span.To}
+	}
+	return nil
+}
+
+// sourceSurvey lists all series that the source has of a name in a span.
+type sourceSurvey struct {
+	span   window.Span
+	hashes []byte // as in PlanImportRequest.SeriesHashes
+}
+
+// surveySource makes n.survey cover the buckets in which the cluster keeps the time of a slice.
+func (n *nameImport) surveySource(ctx context.Context, s *slice) error {
+	width := max(n.base, finestKeptWidth(n.keptFromByWidth, s.span.From))
+	span := window.Span{From: s.span.From - leadInSeconds, To: s.span.To + leadOutSeconds}.Outward(width)
+	if span.Intersect(n.survey.span) == span {
+		return nil
+	}
+
+	all := newSlice(&histogramName{name: s.name, selectors: []*Selector{{}}}, span, n.options)
+	totals := []source.Selector{{s.matchSeriesNames(), matchAny(edgeLabel, "", "+Inf")}}
+	err := readInParts(ctx, n.Source, totals, span, func(series source.Series) error {
+		all.streamOf(series.Labels)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+
+	n.survey = sourceSurvey{span: span}
+	for _, st := range all.streams {
+		n.survey.hashes = binary.BigEndian.AppendUint64(n.survey.hashes, st.hash)
 	}
 	return nil
 }

@@ -252,11 +252,7 @@ func checkDrawnHistory(s, old *site, name string, random *rand.Rand) {
 	}
 
 	options := func(from, to time.Duration) Options {
-		o := s.options(name, from, to)
-		if old != nil { // the first bucket of a moved series may begin before the source has it
-			o.OnOverlap = func(*NameResult) {}
-		}
-		return o
+		return s.options(name, from, to)
 	}
 	importSome := func(until time.Duration) (runs int) {
 		if stopsAtRow { // a window may leave a long hole within one row, which stays empty
@@ -336,28 +332,22 @@ func TestRun_TellsPartnersFromOtherSeries(t *testing.T) {
 		for name, c := range map[string]struct {
 			stored []string
 			want   string
-			warns  bool
 		}{
-			"dropped":   {[]string{"instance", "a", "job", "j"}, "590 other_labels after_first_data", false},
-			"added":     {[]string{"instance", "a", "job", "j", "pod", "p", "code", "200", "zone", "z"}, "590 other_labels after_first_data", false},
-			"node":      {[]string{"instance", "p", "job", "j", "code", "200"}, "590 other_labels after_first_data", false},
-			"pipeline":  {[]string{"instance", "host", "service", "j"}, "590 other_labels after_first_data", false},
-			"job":       {[]string{"instance", "a", "job", "other"}, "1190", false},
-			"elsewhere": {[]string{"instance", "b", "job", "j", "code", "500"}, "1190", false},
-			"rewritten": {[]string{"instance", "a", "job", "j", "code", "2xx"}, "1190", true},
-			"shard":     {[]string{"instance", "b", "job", "j", "code", "200"}, "1190", true},
+			"dropped":   {[]string{"instance", "a", "job", "j"}, "590 other_labels after_first_data"},
+			"added":     {[]string{"instance", "a", "job", "j", "pod", "p", "code", "200", "zone", "z"}, "590 other_labels after_first_data"},
+			"node":      {[]string{"instance", "p", "job", "j", "code", "200"}, "590 other_labels after_first_data"},
+			"pipeline":  {[]string{"instance", "host", "service", "j"}, "590 other_labels after_first_data"},
+			"job":       {[]string{"instance", "a", "job", "other"}, "1190"},
+			"elsewhere": {[]string{"instance", "b", "job", "j", "code", "500"}, "1190"},
+			"rewritten": {[]string{"instance", "a", "job", "j", "code", "2xx"}, "590 other_labels after_first_data"},
+			"shard":     {[]string{"instance", "b", "job", "j", "code", "200"}, "590 other_labels after_first_data"},
 		} {
 			s.scraped(name, steady(0, 0, 2*hour), "instance", "a", "job", "j", "pod", "p", "code", "200")
 			s.sendLive(name, steady(0, hour, 2*hour), c.stored...)
 
 			o := s.options(name, 0, 2*hour)
 			o.DryRun = true
-			warns := false
-			o.OnOverlap = func(*NameResult) { warns = true }
 			wantResult(s.t, o, name+" "+c.want+" unknown_age")
-			if warns != c.warns {
-				s.t.Errorf("%s warns: %v, want %v", name, warns, c.warns)
-			}
 			o.AllowOverlap = true
 			wantResult(s.t, o, name+" 1190 unknown_age")
 		}
@@ -377,6 +367,12 @@ func TestRun_SeriesThatASelectorHidesIsNoPartner(t *testing.T) {
 			s.scraped(name, steady(0, 0, 2*hour), "instance", "n", "error", "x")
 			f(name+order[0], 1190)
 			f(name+order[1], 1190)
+		}
+
+		// Nor is it another shard, or the same series with a rewritten label.
+		for _, target := range [][]string{{"n", "200"}, {"n", "500"}, {"m", "200"}} {
+			s.scraped("parts", steady(0, 0, 2*hour), "instance", target[0], "code", target[1])
+			f(fmt.Sprintf("parts{instance=%q,code=%q}", target[0], target[1]), 1190)
 		}
 
 		s.scraped("dropped", steady(0, 0, 2*hour), "instance", "n", "pod", "p")
@@ -672,14 +668,13 @@ func TestRun_ReturnsNoDeletedValues(t *testing.T) {
 		// Recent rows are narrow, so a delete can end between two kept scrapes.
 		from := time.Since(time.Unix(began, 0)).Truncate(hour) - 2*hour
 		list := steady(from, from, from+hour)
-		s.scraped("omitted", list, "instance", "a")
+		s.scraped("omitted", list, "instance", "a", "job", "j")
 		s.sendLive("omitted", list, "instance", "b", "job", "other")
 		if _, err := s.cluster.Client().Delete(s.t.Context(), client.Deletion{Metric: "omitted{*}", Span: spanOf(from+20*minute, from+25*minute)}); err != nil {
 			s.t.Fatal(err)
 		}
 		o := s.options("omitted", from, from+hour)
 		o.Resolution = MaxResolution
-		o.OnOverlap = func(*NameResult) {}
 		wantResult(s.t, o, "omitted 540 deleted unknown_age")
 	})
 }

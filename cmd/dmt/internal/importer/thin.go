@@ -38,17 +38,23 @@ func (t *thinner) stepAt(at int64) (betweenCuts window.Span, _ window.Width) {
 	betweenCuts = window.Span{From: t.base.Floor(cut), To: t.base.Floor(cut + int64(replay.Alignment))}
 
 	// The finest tier that is retained merges the scrapes of its buckets anyway.
-	finest := int64(0)
-	for width, keptFrom := range t.keptFromByWidth {
-		if betweenCuts.To > keptFrom && (finest == 0 || width < finest) {
-			finest = width
-		}
-	}
+	finest := finestKeptWidth(t.keptFromByWidth, betweenCuts.To-1)
 	width := window.Width(MaxResolution / time.Second)
-	for width > 1 && (finest == 0 || finest%int64(width) != 0) {
+	for width > 1 && (finest == 0 || finest%width != 0) {
 		width--
 	}
 	return betweenCuts.Intersect(t.span), max(width, t.resolution)
+}
+
+// finestKeptWidth returns the width of the finest tier that retains a time, or 0.
+func finestKeptWidth(keptFromByWidth map[int64]int64, at int64) window.Width {
+	finest := int64(0)
+	for width, keptFrom := range keptFromByWidth {
+		if at >= keptFrom && (finest == 0 || width < finest) {
+			finest = width
+		}
+	}
+	return window.Width(finest)
 }
 
 // thin removes the needless scrapes from the columns of a stream.
