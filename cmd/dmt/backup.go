@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -45,8 +46,9 @@ restore is still counted once. Queries and writes continue during the backup.
 FILE appears only once it is complete, synced to disk and has passed all checksums. Use
 "dmt restore" to create a cluster from it, and "dmt inspect" to list its contents.
 
-With --stdout, the same bytes go to a pipe, and the summary to standard error. The backup
-is first verified in a temporary file, so a failed or corrupt backup writes nothing.
+With --stdout or the FILE -, the same bytes go to a pipe, and the summary to standard
+error. The backup is first verified in a temporary file, so a failed or corrupt backup
+writes nothing.
 
 The backup comes from the first member in --addr that can provide it. If the cluster has
 no leader, --read stale backs up one member's local state. That omits the newest log
@@ -59,10 +61,11 @@ the transfer, and aborts it if that costs an eighth of its free disk.`,
 			"  dmt backup --stdout | gzip > today.db.gz",
 		Args: fileUnlessPiped(&a.stdout),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.file = "-"
+			a.file = fileops.Stream
 			if !a.stdout {
 				a.file = args[0]
 			}
+			a.stdout = a.file == fileops.Stream
 			return runBackup(cmd.Context(), s, a)
 		},
 	}
@@ -70,7 +73,7 @@ the transfer, and aborts it if that costs an eighth of its free disk.`,
 	a.RemoveDefaultTimeout(cmd)
 	a.stall.Flags(cmd)
 	querycmd.ReadFlag(cmd, &a.readLevel)
-	cmd.Flags().BoolVar(&a.force, "force", false, "overwrite FILE if it exists")
+	cmd.Flags().BoolVar(&a.force, "force", false, "overwrite FILE if it exists, or the backup that it links to")
 	cmd.Flags().BoolVar(&a.stdout, "stdout", false, "write the backup to standard output instead of FILE")
 	cmd.Flags().StringVar(&a.tempDir, "temp-dir", "", "`directory` in which --stdout verifies the backup (default: the system's)")
 	cli.Must(cmd.MarkFlagDirname("temp-dir"))
@@ -93,17 +96,17 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 		return err
 	}
 	summary := s.Out
-	switch info, err := os.Stat(a.file); {
+	switch {
 	case a.stdout && s.OutTerminal:
 		return cli.Usagef("--stdout needs a pipe or a file, but standard output is a terminal")
 	case a.stdout:
 		summary = s.Err
 	case a.tempDir != "":
 		return cli.Usagef("--temp-dir needs --stdout")
-	case err == nil && !info.Mode().IsRegular():
-		return cli.Failuref("%s is not a regular file", a.file)
-	case !errors.Is(err, fs.ErrNotExist) && !a.force:
-		return cli.Failuref("%s already exists; use --force to overwrite it", a.file)
+	default:
+		if err := a.checkFile(); err != nil {
+			return err
+		}
 	}
 
 	var b client.Backup
@@ -116,7 +119,7 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 			if a.stdout {
 				return writeThroughTempFile(ctx, io.MultiWriter(s.Out, op.ByteCounter("writing", 0)), a.tempDir, write)
 			}
-			return writeFileAtomic(a.file, write)
+			return writeOutput(a.output(), write)
 		})
 	})
 	if err != nil {
@@ -128,6 +131,40 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 	return a.Write(summary, t, &dmtv1.BackupHead{
 		Id: b.ID, ClusterId: b.ClusterID, AppliedIndex: b.Index, Clock: timestamppb.New(b.Clock), Size: b.Size,
 	})
+}
+
+func (a *backupArgs) output() fileops.Output {
+	if !a.force {
+		return fileops.Output{Path: a.file}
+	}
+	return fileops.Output{Path: a.file, Kind: "a backup", IsKind: isBoltFile, ReplacesAny: true}
+}
+
+// isBoltFile looks for bbolt's magic number, which follows the header of the first page.
+func isBoltFile(head []byte) bool {
+	return len(head) >= 20 && binary.NativeEndian.Uint32(head[16:]) == 0xED0CDAED
+}
+
+// checkFile returns an error if the backup must not be written to FILE.
+func (a *backupArgs) checkFile() error {
+	target, err := a.output().Resolve()
+	if errors.Is(err, fs.ErrExist) {
+		return cli.Failuref("%s already exists; use --force to overwrite it", a.file)
+	}
+	if err == nil {
+		target, err = filepath.Abs(target)
+	}
+	if err != nil {
+		return cli.Failure{Err: err}
+	}
+
+	// A member's own database looks like a backup.
+	dir := filepath.Dir(target)
+	isMemberFile := filepath.Base(target) == "member.json" || filepath.Dir(stateFile(filepath.Dir(dir))) == dir
+	if isMemberFile && fileops.Size(target) > 0 {
+		return cli.Failuref("%s is a file of a member: choose another name, and use \"dmt restore\" to replace a member's data", a.file)
+	}
+	return nil
 }
 
 // receiveBackup downloads a backup into f, and then verifies all its checksums.
@@ -204,17 +241,13 @@ func writeThroughTempFile(ctx context.Context, out io.Writer, dir string, write 
 	return nil
 }
 
-// writeFileAtomic creates a file atomically and durably. An error from write keeps its own exit
-// code; any other error is wrapped in a cli.Failure.
-func writeFileAtomic(name string, write func(*os.File) error) error {
+// writeOutput writes a file. An error from write keeps its own exit code; any other error is wrapped in a cli.Failure.
+func writeOutput(file fileops.Output, write func(*os.File) error) error {
 	var writeErr error
-	err := fileops.Replace(name, 0o600, func(f *os.File) error {
+	err := file.Write(func(f *os.File) error {
 		writeErr = write(f)
 		return writeErr
 	})
-	if err == nil {
-		err = fileops.SyncDirIfSupported(filepath.Dir(name))
-	}
 	if err != nil && writeErr == nil {
 		return cli.Failure{Err: err}
 	}

@@ -2,7 +2,9 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"path/filepath"
 	"strings"
@@ -83,7 +85,7 @@ unit "` + certs.Member + `".`,
 }
 
 func (a *certArgs) createCA(s cli.Streams) error {
-	if err := certs.CreateCA(a.dir, "dmt "+time.Now().UTC().Format("2006-01-02")); err != nil {
+	if err := certs.CreateCA(a.dir, certs.AuthorityNamePrefix+time.Now().UTC().Format("2006-01-02")); err != nil {
 		return cli.Failure{Err: err}
 	}
 	_, err := fmt.Fprintf(s.Out, "%s\n\nnext, for each member: dmt cert member --dir %s HOST\n", a.path("ca", ".crt"), shell.Quote(a.dir))
@@ -121,8 +123,13 @@ func (a *certArgs) issueCert(f func(validity time.Duration) error) error {
 	if a.validDays < 1 || a.validDays > 3650 {
 		return cli.BadFlagf("days", "%d is not between 1 and 3650", a.validDays)
 	}
-	if err := f(time.Duration(a.validDays) * 24 * time.Hour); err != nil {
-		return cli.Failure{Err: fmt.Errorf("%w; \"dmt cert authority\" creates a CA", err)}
+
+	err := f(time.Duration(a.validDays) * 24 * time.Hour)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("%w; \"dmt cert authority\" creates a CA", err)
+	}
+	if err != nil {
+		return cli.Failure{Err: err}
 	}
 	return nil
 }

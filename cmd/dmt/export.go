@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -65,7 +66,7 @@ docs/load.md describes the line format.`,
 	querycmd.OffsetFlags(cmd, &r.Exclude, &r.Offset)
 	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
-	cmd.Flags().StringVar(&a.savePath, "save", "", "write to this `file` instead of stdout")
+	cmd.Flags().StringVar(&a.savePath, "save", "", "write to this `file` instead of stdout; it replaces only an earlier export")
 	a.Connection.Flags(cmd)
 	a.RemoveDefaultTimeout(cmd)
 	a.stall.Flags(cmd)
@@ -103,10 +104,11 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 		}
 
 		var err error
-		if a.savePath == "" || a.savePath == "-" {
+		if a.savePath == "" || a.savePath == fileops.Stream {
 			err = exportTo(op, s.Out, q.Metric, parts)
 		} else {
-			err = writeFileAtomic(a.savePath, func(f *os.File) error { return exportTo(op, f, q.Metric, parts) })
+			file := fileops.Output{Path: a.savePath, Kind: "an export", IsKind: datafile.IsExport}
+			err = writeOutput(file, func(f *os.File) error { return exportTo(op, f, q.Metric, parts) })
 		}
 		if err == nil || errors.Is(err, client.ErrNoData) {
 			a.output.NotePeriod(s.Err, a.period, covered)

@@ -46,8 +46,8 @@ bucket, and with --bins also their bins. A layered sketch shows all its resoluti
 its scale, such as "7+3+explicit", and its bins may overlap. A selector such as
 'latency_us{*}' adds a column with the metric.
 
-FILE can also be the data directory of a stopped member. Entries that are only in its
-Raft log are not shown.
+FILE can also be - for stdin, or the data directory of a stopped member. Entries that are
+only in its Raft log are not shown.
 
 To query a backup, use "dmt query METRIC --file FILE".`,
 		Example: "  dmt inspect dmt-2026-11-23.db\n  dmt inspect dmt-2026-11-23.db latency_us --node 'web-*'\n  dmt inspect dmt-2026-11-23.db latency_us --node web-1 --bins --json",
@@ -58,11 +58,13 @@ To query a backup, use "dmt query METRIC --file FILE".`,
 			return cli.AtMost("FILE", "METRIC")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			a.file = args[0]
 			if len(args) > 1 {
 				a.metric = args[1]
 			}
-			return runInspect(cmd.Context(), s, a)
+			return cli.WithFileOnDisk(s, args[0], func(path string) error {
+				a.file = path
+				return runInspect(cmd.Context(), s, a)
+			})
 		},
 	}
 	a.Output.Flags(cmd)

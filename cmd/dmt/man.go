@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
@@ -34,7 +35,8 @@ func newManCmd() *cobra.Command {
 // writeManPages writes the man pages of cmd and all its subcommands.
 func writeManPages(cmd *cobra.Command, dir string) error {
 	name := manPageName(cmd)
-	if err := os.WriteFile(filepath.Join(dir, name+".1"), renderManPage(cmd), 0o644); err != nil {
+	page := fileops.Output{Path: filepath.Join(dir, name+".1"), Mode: 0o644, Kind: "a man page", IsKind: isManPage}
+	if err := page.WriteBytes(renderManPage(cmd)); err != nil {
 		return cli.Failure{Err: err}
 	}
 	for _, c := range cmd.Commands() {
@@ -46,6 +48,8 @@ func writeManPages(cmd *cobra.Command, dir string) error {
 	}
 	return nil
 }
+
+func isManPage(head []byte) bool { return bytes.Contains(head, []byte(".TH ")) }
 
 func manPageName(cmd *cobra.Command) string { return strings.ReplaceAll(cmd.CommandPath(), " ", "-") }
 

@@ -16,7 +16,7 @@ import (
 func TestWriteFileAtomic_SyncsAroundTheRename(t *testing.T) {
 	testenv.CheckSyncs(t, func(dir string) func() error {
 		return func() error {
-			return writeFileAtomic(filepath.Join(dir, "backup.db"), func(f *os.File) error {
+			return writeOutput(fileops.Output{Path: filepath.Join(dir, "backup.db")}, func(f *os.File) error {
 				_, err := f.WriteString("content")
 				return err
 			})
@@ -53,7 +53,7 @@ func TestWriteFileAtomic_SucceedsWhereTheDirectoryCannotBeSynced(t *testing.T) {
 		return nil
 	}))
 
-	if err := writeFileAtomic(filepath.Join(dir, "backup.db"), func(*os.File) error { return nil }); err != nil {
-		t.Errorf("writeFileAtomic = %v, want nil", err)
+	if err := writeOutput(fileops.Output{Path: filepath.Join(dir, "backup.db")}, func(*os.File) error { return nil }); err != nil {
+		t.Errorf("writeOutput = %v, want nil", err)
 	}
 }

@@ -1,6 +1,8 @@
 package certs
 
 import (
+	"bytes"
+	"cmp"
 	"crypto"
 	"crypto/ecdsa"
 	"crypto/elliptic"
@@ -14,6 +16,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
@@ -24,6 +27,9 @@ const (
 	AuthorityCert = "ca.crt"
 	AuthorityKey  = "ca.key"
 )
+
+// AuthorityNamePrefix begins the name of each CA that "dmt cert" creates.
+const AuthorityNamePrefix = "dmt "
 
 // caValidityYears is the lifetime of a CA. Replacing the CA requires new certificates for all
 // members and clients.
@@ -46,7 +52,7 @@ func CreateCA(dir, name string) error {
 }
 
 // MakeMember issues a member certificate for the given host names and IP addresses. It writes
-// NAME.crt and NAME.key into dir, which must contain a CA, and replaces existing files.
+// NAME.crt and NAME.key into dir, which must contain a CA, and replaces an earlier pair.
 func MakeMember(dir, name string, hosts []string, validity time.Duration) error {
 	template := &x509.Certificate{Subject: pkix.Name{CommonName: name, OrganizationalUnit: []string{Member}}, NotAfter: time.Now().Add(validity)}
 	return issueCertificate(dir, name, withHosts(template, hosts))
@@ -71,13 +77,13 @@ func withHosts(template *x509.Certificate, hosts []string) *x509.Certificate {
 }
 
 // MakeClient issues a client certificate. It writes NAME.crt and NAME.key into dir, which must
-// contain a CA, and replaces existing files.
+// contain a CA, and replaces an earlier pair.
 func MakeClient(dir, name string, validity time.Duration) error {
 	return issueCertificate(dir, name, &x509.Certificate{Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(validity)})
 }
 
 func issueCertificate(dir, name string, template *x509.Certificate) error {
-	if name == "ca" || name != filepath.Base(name) {
+	if strings.EqualFold(name, "ca") || name != filepath.Base(name) {
 		return fmt.Errorf("invalid certificate name %q: it must be a plain file name other than \"ca\"", name)
 	}
 	ca, err := readCA(dir)
@@ -106,6 +112,28 @@ func readCA(dir string) (tls.Certificate, error) {
 // writeKeyPair generates a key and a certificate, signed by ca, or self-signed if ca is nil. It
 // writes the certificate last, so that a process that reloads the files then finds a matching pair.
 func writeKeyPair(dir, name string, template *x509.Certificate, ca *tls.Certificate) error {
+	certFile := fileops.Output{Path: filepath.Join(dir, name+".crt"), Mode: 0o644}
+	keyFile := fileops.Output{Path: filepath.Join(dir, name+".key")}
+
+	// Only a certificate tells whose key lies beside it. A new CA replaces nothing.
+	if ca != nil {
+		certFile.Kind = "a certificate from a CA of dmt"
+		certFile.IsKind = func(head []byte) bool { return isIssuedByDMT(head, ca.Leaf) }
+	}
+	if ca != nil && fileops.Size(certFile.Path) > 0 {
+		keyFile.Kind = "a private key"
+		keyFile.IsKind = func(head []byte) bool { return bytes.Contains(head, []byte("PRIVATE KEY-----")) }
+	}
+
+	// The key is written first, and must stay if its certificate does.
+	_, certErr := certFile.Resolve()
+	_, keyErr := keyFile.Resolve()
+	if err := cmp.Or(certErr, keyErr); errors.Is(err, os.ErrExist) {
+		return fmt.Errorf("%w, and may be in use: remove it, or choose another name or directory", err)
+	} else if err != nil {
+		return err
+	}
+
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		return err
@@ -123,19 +151,18 @@ func writeKeyPair(dir, name string, template *x509.Certificate, ca *tls.Certific
 	if err != nil {
 		return err
 	}
-	if err := replacePEMFile(filepath.Join(dir, name+".key"), "PRIVATE KEY", keyDER, 0o600); err != nil {
+	if err := keyFile.WriteBytes(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})); err != nil {
 		return err
 	}
-	return replacePEMFile(filepath.Join(dir, name+".crt"), "CERTIFICATE", der, 0o644)
+	return certFile.WriteBytes(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
 }
 
-// replacePEMFile atomically and durably writes a file with one PEM block.
-func replacePEMFile(path, kind string, der []byte, mode os.FileMode) error {
-	err := fileops.Replace(path, mode, func(f *os.File) error {
-		return pem.Encode(f, &pem.Block{Type: kind, Bytes: der})
-	})
-	if err != nil {
-		return err
+// isIssuedByDMT reports whether a PEM file begins with a certificate from ca, or from an earlier CA of "dmt cert".
+func isIssuedByDMT(text []byte, ca *x509.Certificate) bool {
+	block, _ := pem.Decode(text)
+	if block == nil {
+		return false
 	}
-	return fileops.SyncDirIfSupported(filepath.Dir(path))
+	cert, err := x509.ParseCertificate(block.Bytes)
+	return err == nil && (bytes.Equal(cert.RawIssuer, ca.RawSubject) || strings.HasPrefix(cert.Issuer.CommonName, AuthorityNamePrefix))
 }

@@ -1,6 +1,6 @@
 // Package fileops provides the file operations that crash-safe stores share: syncing, atomic
 // replacement, and recovery from faults in memory-mapped files. It also reads small user-supplied
-// files, with a size limit.
+// files, with a size limit, and writes the files that a user asks for.
 package fileops
 
 import (

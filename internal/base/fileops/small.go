@@ -1,10 +1,12 @@
 package fileops
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"sync"
 )
 
 // Size limits for user-supplied files that are read with ReadSmall. They are documented in
@@ -18,22 +20,38 @@ const (
 	MaxSettingsBytes = 4 << 20
 )
 
-// ReadSmall reads a user-supplied file, and returns an error if it is larger than limitBytes. It
-// reads at most limitBytes+1 bytes, even from a device or a pipe. The error does not quote the
-// content.
+// Stream is the name that a user gives in place of a file to mean standard input or output.
+const Stream = "-"
+
+// readStdin keeps the content, because a setting may be read for several purposes.
+var readStdin = sync.OnceValues(func() ([]byte, error) { return io.ReadAll(io.LimitReader(os.Stdin, MaxSettingsBytes+1)) })
+
+// ReadSmall reads a user-supplied file, or standard input for Stream, and returns an error if it is larger than
+// limitBytes. It reads a bounded amount, even from a device or a pipe. The error does not quote the content.
 func ReadSmall(path string, limitBytes int64) ([]byte, error) {
-	f, err := os.Open(path)
+	content, err := readHead(path, limitBytes+1)
 	if err != nil {
-		return nil, err
-	}
-	content, err := io.ReadAll(io.LimitReader(f, limitBytes+1))
-	if err = errors.Join(err, f.Close()); err != nil {
 		return nil, err
 	}
 	if int64(len(content)) > limitBytes {
 		return nil, fmt.Errorf("%s is larger than the limit of %s: check that it is the right file", path, formatLimit(limitBytes))
 	}
 	return content, nil
+}
+
+// readHead returns up to limitBytes from the start of a file.
+func readHead(path string, limitBytes int64) ([]byte, error) {
+	if path == Stream {
+		content, err := readStdin()
+		return bytes.Clone(content[:min(int64(len(content)), limitBytes)]), err
+	}
+
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	content, err := io.ReadAll(io.LimitReader(f, limitBytes))
+	return content, errors.Join(err, f.Close())
 }
 
 func formatLimit(bytes int64) string {
@@ -46,9 +64,9 @@ func formatLimit(bytes int64) string {
 	return fmt.Sprintf("%d bytes", bytes)
 }
 
-// IsStream reports whether path is a pipe or a device. Such a file can be read only
+// IsStream reports whether path is Stream, a pipe or a device. Such a file can be read only
 // once: a second read finds it empty, or blocks.
 func IsStream(path string) bool {
 	info, err := os.Stat(path)
-	return err == nil && !info.Mode().IsRegular() && !info.IsDir()
+	return path == Stream || err == nil && !info.Mode().IsRegular() && !info.IsDir()
 }

@@ -68,6 +68,10 @@ func WorldReadable(path string) bool {
 // CheckMode returns an error if all users may write the secret file at path. Devices such as
 // /dev/null are exempt, because their mode must not be changed.
 func CheckMode(path string) error {
+	if path == fileops.Stream {
+		return nil
+	}
+
 	info, err := os.Stat(path)
 	if hasModes && err == nil && info.Mode()&fs.ModeCharDevice == 0 && info.Mode().Perm()&0o002 != 0 {
 		return fmt.Errorf("%s is writable by all users (mode %v): chmod 600 %s", path, info.Mode().Perm(), shell.Quote(path))

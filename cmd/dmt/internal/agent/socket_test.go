@@ -210,3 +210,28 @@ func TestListenUnix_ReplacesOnlyStaleSockets(t *testing.T) {
 		t.Errorf("a file that is no socket: %v, want exit code 2", err)
 	}
 }
+
+func TestListenUnix_LeavesTheSocketsOfOthers(t *testing.T) {
+	path := testenv.SocketPath(t)
+	agent, err := listenUnix(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	// Another program takes the path while the agent runs.
+	if err := os.Remove(path); err != nil {
+		t.Fatal(err)
+	}
+	other, err := net.Listen("unix", path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer other.Close()
+
+	if err := closeSockets([]*socket{agent}); err != nil {
+		t.Errorf("closeSockets = %v, want nil", err)
+	}
+	if _, err := listenUnix(path); cli.ExitCode(err) != cli.ExitFailure {
+		t.Errorf("listenUnix at a live stream socket = %v, want a failure", err)
+	}
+}

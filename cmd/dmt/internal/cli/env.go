@@ -158,5 +158,5 @@ func ApplyDefaults(cmd *cobra.Command, args []string, stderr io.Writer) error {
 		kind, place := flagSource(f)
 		errs = append(errs, setFlagFrom(flags, "output", "json", kind, place))
 	}
-	return errors.Join(errs...)
+	return errors.Join(append(errs, checkDashes(cmd, args))...)
 }

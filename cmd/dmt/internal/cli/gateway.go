@@ -102,7 +102,7 @@ func (c *Connection) refuseChange(ctx context.Context, cl *client.Client) error 
 	}
 	commands, err := CommandPerCluster(ctx, cl, func(cluster string) string {
 		args := c.cmd.Flags().Args()
-		if c.cmd.Name() == "backup" && len(args) == 1 { // with one name, each backup would replace the previous one
+		if c.cmd.Name() == "backup" && len(args) == 1 && args[0] != "-" { // with one name, each backup would replace the previous one
 			ext := filepath.Ext(args[0])
 			args = []string{strings.TrimSuffix(args[0], ext) + "-" + cluster + ext}
 		}

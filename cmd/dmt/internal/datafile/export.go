@@ -1,6 +1,7 @@
 package datafile
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -151,4 +152,10 @@ func (r *Reader) parseExportedRow() (row Row, err error) {
 	}
 	exported := &Exported{Metric: string(metric), Width: window.Width(width / time.Second), Sketch: s, RetryID: line.Retry}
 	return Row{Line: r.splitter.lineNumber, Unix: start.Unix(), Node: line.Node, Exported: exported}, nil
+}
+
+// IsExport reports whether the first bytes of a file are those of an export.
+func IsExport(head []byte) bool {
+	line, _, _ := bytes.Cut(head, []byte("\n"))
+	return bytes.HasPrefix(line, []byte(`{"metric":"`)) && bytes.Contains(line, []byte(`,"start":"`)) && bytes.Contains(line, []byte(`,"width":"`))
 }

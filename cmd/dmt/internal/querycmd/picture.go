@@ -1,6 +1,7 @@
 package querycmd
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"os"
@@ -15,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/query/widening"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot/raster"
@@ -64,7 +66,7 @@ func (p *Picture) Check(s cli.Streams) error {
 	}
 
 	switch ext := strings.ToLower(filepath.Ext(p.Save)); {
-	case p.Save == "", p.Save == "-", ext == ".svg", ext == ".png":
+	case p.Save == "", p.Save == fileops.Stream, ext == ".svg", ext == ".png":
 	default:
 		return cli.BadFlagf("save", "%q: the file name must end in .svg or .png", p.Save)
 	}
@@ -231,7 +233,7 @@ func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, noteSuf
 		return err
 	}
 	picture := d.SVG(plot.SVGOptions{Width: p.width, Height: p.height, Scale: o.Scale, Zone: o.Zone})
-	if p.Save == "-" {
+	if p.Save == fileops.Stream {
 		_, err := s.Out.Write(picture)
 		return err
 	}
@@ -241,9 +243,17 @@ func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, noteSuf
 			return err
 		}
 	}
-	if err := os.WriteFile(p.Save, picture, 0o644); err != nil {
-		return err
+
+	// A picture that is drawn again and again keeps the readers that its owner has given it.
+	file := fileops.Output{Path: p.Save, Kind: "a picture of dmt", IsKind: isPicture, InPlace: true}
+	if err := file.WriteBytes(picture); err != nil {
+		return cli.Failure{Err: err}
 	}
 	cli.Notef(s.Err, "wrote %s%s", p.Save, noteSuffix)
 	return nil
+}
+
+// isPicture recognises the SVG of a plot, and any PNG.
+func isPicture(head []byte) bool {
+	return bytes.HasPrefix(head, []byte("\x89PNG")) || bytes.Contains(head, []byte(`class="dmt-plot"`))
 }
