@@ -57,6 +57,18 @@ func (t *Token) Check() error {
 	return err
 }
 
+// Supersedes reports whether t is known to be a later version of old, a token of the same name. Two
+// versions that are several rotations apart may not show their order.
+func (t *Token) Supersedes(old *Token) bool {
+	switch {
+	case t.CreatedMs != old.CreatedMs:
+		return t.CreatedMs > old.CreatedMs
+	case len(t.Secrets) != len(old.Secrets):
+		return len(t.Secrets) > len(old.Secrets)
+	}
+	return len(t.Secrets) == MaxSecrets && t.Secrets[0].Hash == old.Secrets[MaxSecrets-1].Hash
+}
+
 // AppendBinary appends
 //
 //	uvarint length . name . uvarint length . role

@@ -25,11 +25,12 @@ type recoverArgs struct {
 	dryRun           bool
 	force            bool
 	acceptCorruption bool
+	probeTimeout     time.Duration  // time for each other member to respond to a status request
 	peerConnection   cli.Connection // credentials for probing the other members; Addrs is unused
 }
 
 func newRecoverCmd(s cli.Streams) *cobra.Command {
-	a := &recoverArgs{}
+	a := &recoverArgs{probeTimeout: 2 * time.Second}
 	cmd := &cobra.Command{
 		Use:   "recover --dir DIR",
 		Short: "Restart a cluster from one member after losing its quorum",
@@ -41,7 +42,7 @@ after a failed removal, or a join that a member of 0.10.1 has missed.
 The survivor keeps its state file and every entry of its log, committed or not. An
 acknowledged write is preserved if this survivor was in the majority that stored it, so
 choose the most up-to-date survivor. Retried batches are still counted once. A lagging
-survivor may have missed a token revocation, so recover lists the valid tokens.
+survivor may have missed a token revocation, which the salvage in step 4 reports.
 
 Procedure:
   1. Make sure that the lost members cannot restart, and stop the survivors.
@@ -50,9 +51,8 @@ Procedure:
   3. On that survivor, run: dmt recover --dir DIR
      Then start it as before.
   4. On every other survivor, run: dmt salvage DIR --addr SURVIVOR-ADDRESS
-     If that fails, or lists anything that it cannot restore, move DIR aside and keep
-     it: it may have the last copy of some values. Otherwise delete it, unless the
-     recovered member was behind by over a week.
+     Delete DIR only if the exit code is 0. Otherwise move it aside and keep it: it may
+     have the last copy of some values.
   5. Start each other member with: dmt serve --dir NEW --join SURVIVOR-ADDRESS
   6. Once they have joined, run "dmt verify" to compare their data.
 
@@ -61,14 +61,14 @@ values once it reaches the recovered member at its old address, and both sides r
 alarm split_cluster. If it cannot reach that member, it serves queries and writes. If
 several survivors were recovered and reach each other, only the latest accepts values.
 
-Recover first probes the other members, and fails if a quorum responds; use "dmt remove"
-in that case. Members with an empty directory do not count. It warns if a running member
-seems to be ahead, but only step 2 compares the logs. --dry-run and --force only warn.
+Recover first probes the other members, also with --dry-run. It fails if a quorum responds;
+use "dmt remove" in that case. Members with an empty directory do not count. It also fails
+if a running member seems to be ahead, but only step 2 compares the logs.
 
 Recover also verifies every page, record and log entry, and fails on corruption unless
 --accept-damage is given. Corrupt records then remain corrupt, and the log is truncated
-before its first corrupt entry. To get rid of corrupt records, use
-"dmt restore DIR/group-0/state.db --dir NEW --accept-damage" instead.`,
+before its first corrupt entry, except for changes of tokens. To get rid of corrupt records,
+use "dmt restore DIR/group-0/state.db --dir NEW --accept-damage" instead.`,
 		Example: "  dmt recover --dir dmt-data --dry-run\n  dmt recover --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -81,7 +81,7 @@ before its first corrupt entry. To get rid of corrupt records, use
 	f := cmd.Flags()
 	f.StringVar(&a.dir, "dir", "", "data `directory` of the survivor")
 	f.BoolVar(&a.dryRun, "dry-run", false, "show the survivor's state without changing anything")
-	f.BoolVar(&a.force, "force", false, "recover even if the other members have a quorum, or cannot be probed")
+	f.BoolVar(&a.force, "force", false, "recover even if the other members have a quorum, are ahead, or cannot be probed")
 	f.BoolVar(&a.acceptCorruption, "accept-damage", false, "recover the readable part of a corrupt directory")
 	a.peerConnection.Certificates.Flags(cmd)
 	a.peerConnection.Token.Flags(cmd)
@@ -97,8 +97,11 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	if err != nil {
 		return err
 	}
-	ahead, err := checkOtherMembers(ctx, s, a, &r)
-	if err != nil {
+	if err := checkOtherMembers(ctx, s, a, &r); err != nil {
+		if a.dryRun { // the operator still needs the last log entry, to compare the survivors
+			t := recoveryTable(&r, true)
+			err = errors.Join(t.WriteFields(s), err)
+		}
 		return err
 	}
 	if !a.dryRun {
@@ -120,7 +123,7 @@ func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	if a.dryRun || r.Alone {
 		return nil
 	}
-	_, err = fmt.Fprint(s.Out, cli.Printable(recoveryInstructions(a.dir, &r, ahead)))
+	_, err = fmt.Fprint(s.Out, cli.Printable(recoveryInstructions(a.dir, &r)))
 	return err
 }
 
@@ -188,24 +191,16 @@ func recoveryTable(r *raftfsm.Recovery, dryRun bool) cli.Table {
 }
 
 // recoveryInstructions returns the operator's instructions for rebuilding the cluster after a recovery.
-// ahead names the members that may be better survivors.
-func recoveryInstructions(dir string, r *raftfsm.Recovery, ahead []string) string {
-	var steps []string
-	if len(ahead) > 0 {
-		steps = append(steps, fmt.Sprintf("leave %s stopped; stop %s, and run there: dmt recover --dir DIR --dry-run\n"+
-			"     if a last log entry is later than term %d, index %d, recover the latest member, and follow its steps instead of these",
-			r.ID, strings.Join(ahead, " and "), r.LogTerm, r.LogLast))
-	}
-
+func recoveryInstructions(dir string, r *raftfsm.Recovery) string {
 	// The probe misses a survivor that is stopped, or that joined while this member was down.
 	addr := shell.Quote(r.Address)
-	steps = append(steps,
+	steps := []string{
 		fmt.Sprintf("stop all other survivors, then start %s as before, with --dir %s", r.ID, shell.Quote(dir)),
-		"on every other survivor, even one that is not listed here: dmt salvage DIR --addr "+addr+"\n"+
-			"     if that fails, or lists anything that it cannot restore, move DIR aside and keep it;\n"+
-			"     otherwise delete it, unless "+r.ID+" was behind by over a week")
+		"on every other survivor, even one that is not listed here: dmt salvage DIR --addr " + addr + "\n" +
+			"     delete DIR only if the exit code is 0; otherwise move it aside and keep it",
+	}
 	for _, m := range r.Others {
-		steps = append(steps, fmt.Sprintf("start %s with an empty directory and its usual flags: dmt serve --id %s --join %s", m.ID, shell.Quote(m.ID), addr))
+		steps = append(steps, fmt.Sprintf("start %s with an empty directory, and add to its usual flags: --id %s --join %s", m.ID, shell.Quote(m.ID), addr))
 	}
 	steps = append(steps, "dmt verify --addr "+addr)
 
@@ -218,28 +213,23 @@ func recoveryInstructions(dir string, r *raftfsm.Recovery, ahead []string) strin
 	return b.String()
 }
 
-// probeTimeout is the time allowed for each other member to respond to a status request.
-const probeTimeout = 2 * time.Second
-
-// checkOtherMembers probes the other members, and warns of those that may have writes that the
-// survivor lacks. It returns their IDs. Except with --dry-run or --force, it fails if a member cannot
-// be probed, or if a quorum is running, in which case recovery is unnecessary.
-func checkOtherMembers(ctx context.Context, s cli.Streams, a *recoverArgs, r *raftfsm.Recovery) (ahead []string, err error) {
-	mayFail := !a.dryRun && !a.force
+// checkOtherMembers probes the other members. Except with --force, it fails if a member cannot be
+// probed, if a quorum is running, or if a running member may have writes that the survivor lacks.
+func checkOtherMembers(ctx context.Context, s cli.Streams, a *recoverArgs, r *raftfsm.Recovery) error {
 	voters := 0
 	if r.Voter {
 		voters++
 	}
 
-	var up, notes []string
+	var up, ahead, notes []string
 	for _, m := range r.Others {
 		if m.Voter {
 			voters++
 		}
-		st, err := probeMember(ctx, &a.peerConnection, m, r.ClusterID)
+		st, err := a.probeMember(ctx, m, r.ClusterID)
 		switch {
-		case err != nil && mayFail:
-			return nil, err
+		case err != nil && !a.force:
+			return err
 		case err != nil:
 			notes = append(notes, fmt.Sprintf("warning: cannot tell whether %s is ahead: %v", m.ID, err))
 			continue
@@ -251,42 +241,38 @@ func checkOtherMembers(ctx context.Context, s cli.Streams, a *recoverArgs, r *ra
 			continue
 		case st.AppliedIndex > r.LogLast || st.Term > r.LogTerm:
 			// A longer log proves nothing: the leader of a later term may have replaced its uncommitted end.
-			ahead = append(ahead, m.ID)
-			notes = append(notes, fmt.Sprintf("warning: member %s at %s is running, and may have writes that %s lacks: "+
-				"it is in term %d and has applied index %d, but the log of %[3]s ends at term %[6]d, index %[7]d. "+
-				"Before you start %[3]s, stop %[1]s, and recover that one instead if its --dry-run shows a later log entry",
-				m.ID, m.Address, r.ID, st.Term, st.AppliedIndex, r.LogTerm, r.LogLast))
-		default:
-			notes = append(notes, fmt.Sprintf("member %s at %s is running: stop it, and keep its directory for \"dmt salvage\"", m.ID, m.Address))
+			ahead = append(ahead, fmt.Sprintf("member %s at %s is in term %d and has applied index %d", m.ID, m.Address, st.Term, st.AppliedIndex))
 		}
+		notes = append(notes, fmt.Sprintf("member %s at %s is running: stop it, and keep its directory for \"dmt salvage\"", m.ID, m.Address))
 		if m.Voter {
 			up = append(up, m.ID)
 		}
 	}
 
-	// Unless the recovery is forced, omit the notes: they would stop a cluster that works.
-	if len(up) > voters/2 {
-		quorum := fmt.Sprintf("%d of %d voters are running (%s), which is a quorum, so no recovery is needed", len(up), voters, strings.Join(up, ", "))
-		if mayFail {
-			return nil, cli.Failuref("%s. Use \"dmt remove %s\" to remove this member, or --force to recover it as a separate cluster", quorum, shell.Quote(r.ID))
-		}
-		cli.Notef(s.Err, "warning: %s", quorum)
-		if a.dryRun {
-			return nil, nil
-		}
+	// A refusal omits the notes: they would stop a cluster that works.
+	switch {
+	case a.force:
+	case len(up) > voters/2:
+		return cli.Failuref("%d of %d voters are running (%s), which is a quorum, so no recovery is needed. "+
+			"Use \"dmt remove %s\" to remove this member, or --force to recover it as a separate cluster",
+			len(up), voters, strings.Join(up, ", "), shell.Quote(r.ID))
+	case len(ahead) > 0:
+		return cli.Failuref("a running member may have writes that %s lacks: the log of %[1]s ends at term %d, index %d, but %s. "+
+			"Stop all survivors, run \"dmt recover --dir DIR --dry-run\" on each, and recover the one with the latest log entry",
+			r.ID, r.LogTerm, r.LogLast, strings.Join(ahead, ", and "))
 	}
 	for _, note := range notes {
 		cli.Notef(s.Err, "%s", note)
 	}
-	return ahead, nil
+	return nil
 }
 
 // probeMember returns the status of m, or nil unless it responds at its address with the expected
 // member and cluster IDs.
-func probeMember(ctx context.Context, others *cli.Connection, m raftfsm.Member, cluster string) (*client.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+func (a *recoverArgs) probeMember(ctx context.Context, m raftfsm.Member, cluster string) (*client.Status, error) {
+	ctx, cancel := context.WithTimeout(ctx, a.probeTimeout)
 	defer cancel()
-	o, err := others.Options()
+	o, err := a.peerConnection.Options()
 	if err != nil {
 		return nil, err
 	}
@@ -302,7 +288,7 @@ func probeMember(ctx context.Context, others *cli.Connection, m raftfsm.Member, 
 	if err != nil && o.TLS != nil {
 		// The request may have failed only because the member uses other certificates or no TLS.
 		// Such a member may still be part of a quorum, so check whether its port is open.
-		if conn, dialErr := net.DialTimeout("tcp", m.Address, probeTimeout); dialErr == nil {
+		if conn, dialErr := net.DialTimeout("tcp", m.Address, a.probeTimeout); dialErr == nil {
 			_ = conn.Close() // the connection was only a probe
 			return nil, cli.Failuref("member %s at %s is listening but does not respond with these certificates; use other certificates, or --force if it is lost: %w", m.ID, m.Address, err)
 		}

@@ -8,7 +8,6 @@ import (
 	"net/http/httptest"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -131,15 +130,16 @@ func TestProbeMember_WithOtherCertificates(t *testing.T) {
 	if err := errors.Join(certs.CreateCA(dir, "test"), certs.MakeClient(dir, "c", time.Hour)); err != nil {
 		t.Fatal(err)
 	}
-	others := &cli.Connection{Certificates: cli.Certificates{Files: certs.Files{Cert: filepath.Join(dir, "c.crt"), Key: filepath.Join(dir, "c.key"), CA: filepath.Join(dir, certs.AuthorityCert)}}}
+	a := &recoverArgs{probeTimeout: 2 * time.Second}
+	a.peerConnection = cli.Connection{Certificates: cli.Certificates{Files: certs.Files{Cert: filepath.Join(dir, "c.crt"), Key: filepath.Join(dir, "c.key"), CA: filepath.Join(dir, certs.AuthorityCert)}}}
 	plain := httptest.NewServer(http.NotFoundHandler())
 	defer plain.Close()
 	member := raftfsm.Member{ID: "b", Address: plain.Listener.Addr().String()}
-	if st, err := probeMember(t.Context(), others, member, ""); err == nil {
+	if st, err := a.probeMember(t.Context(), member, ""); err == nil {
 		t.Errorf("a member without TLS: status %v, want an error", st)
 	}
 	plain.Close()
-	if st, err := probeMember(t.Context(), others, member, ""); st != nil || err != nil {
+	if st, err := a.probeMember(t.Context(), member, ""); st != nil || err != nil {
 		t.Errorf("a member that is down: status %v, %v", st, err)
 	}
 }
@@ -155,32 +155,31 @@ func (m probedMember) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.Stat
 }
 
 // The log of survivor a ends at term 3, index 20. Each case gives the status of the other two voters.
-func TestCheckOtherMembers_WarnsOrFails(t *testing.T) {
+func TestCheckOtherMembers_FailsUnlessForced(t *testing.T) {
 	t.Parallel()
 	running := func(term, applied uint64) *dmtv1.StatusResponse {
 		return &dmtv1.StatusResponse{ClusterId: "ours", Term: term, AppliedIndex: applied, Members: []*dmtv1.Member{{Id: "a"}}}
 	}
 	empty := func() *dmtv1.StatusResponse { return &dmtv1.StatusResponse{ClusterId: "ours"} }
 	stranger := func() *dmtv1.StatusResponse { return &dmtv1.StatusResponse{ClusterId: "theirs", AppliedIndex: 99} }
-	const warning, quorum = "may have writes that a lacks", "which is a quorum"
+	const ahead, quorum = "may have writes that a lacks", "which is a quorum"
 
 	for _, c := range []struct {
 		name          string
 		dryRun, force bool
 		b, c          *dmtv1.StatusResponse
-		ahead         []string
 		fails         bool
 		want, not     string // in the notes and the error
 	}{
-		{name: "level", b: running(3, 20), c: stranger(), want: "dmt salvage", not: "warning"},
-		{name: "later index", b: running(3, 21), c: stranger(), ahead: []string{"b"}, want: warning, not: "delete"},
-		{name: "shorter log of a later term", b: running(4, 15), c: stranger(), ahead: []string{"b"}, want: warning, not: "delete"},
-		{name: "dry run", dryRun: true, b: running(3, 21), c: stranger(), ahead: []string{"b"}, want: warning, not: "delete"},
+		{name: "level", b: running(3, 20), c: stranger(), want: "dmt salvage", not: ahead},
+		{name: "later index", b: running(3, 21), c: stranger(), fails: true, want: ahead, not: "delete"},
+		{name: "shorter log of a later term", b: running(4, 15), c: stranger(), fails: true, want: ahead, not: "delete"},
+		{name: "dry run", dryRun: true, b: running(3, 21), c: stranger(), fails: true, want: ahead, not: "delete"},
 		{name: "two empty", b: empty(), c: empty(), want: "empty directory", not: quorum},
-		{name: "one empty", b: empty(), c: running(3, 21), ahead: []string{"c"}, want: warning, not: quorum},
+		{name: "one empty", b: empty(), c: running(3, 21), fails: true, want: ahead, not: quorum},
 		{name: "quorum", b: running(3, 21), c: running(3, 20), fails: true, want: quorum, not: "directory"},
-		{name: "quorum in a dry run", dryRun: true, b: running(3, 21), c: running(3, 20), want: quorum, not: "stop"},
-		{name: "quorum with force", force: true, b: running(3, 21), c: running(3, 22), ahead: []string{"b", "c"}, want: warning, not: "delete"},
+		{name: "quorum in a dry run", dryRun: true, b: running(3, 21), c: running(3, 20), fails: true, want: quorum, not: "stop"},
+		{name: "force", force: true, b: running(3, 21), c: running(3, 22), want: "dmt salvage", not: "delete"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := &raftfsm.Recovery{ID: "a", ClusterID: "ours", Voter: true, LogTerm: 3, LogLast: 20}
@@ -196,24 +195,18 @@ func TestCheckOtherMembers_WarnsOrFails(t *testing.T) {
 				r.Others = append(r.Others, raftfsm.Member{ID: status.GetId(), Address: server.Listener.Addr().String(), Voter: true})
 			}
 
-			// On a busy machine, a probe may time out.
-			err := await("the expected result", func() error {
-				var notes strings.Builder
-				ahead, err := checkOtherMembers(t.Context(), cli.Streams{Err: &notes}, &recoverArgs{dryRun: c.dryRun, force: c.force}, r)
-				text := fmt.Sprint(notes.String(), err)
-				if (err != nil) != c.fails || !slices.Equal(ahead, c.ahead) || !strings.Contains(text, c.want) || strings.Contains(text, c.not) {
-					return fmt.Errorf("checkOtherMembers = %v, %q; want %v, failure %t, and %q without %q", ahead, text, c.ahead, c.fails, c.want, c.not)
-				}
-				return nil
-			})
-			if err != nil {
-				t.Error(err)
+			var notes strings.Builder
+			a := &recoverArgs{dryRun: c.dryRun, force: c.force, probeTimeout: time.Minute}
+			err := checkOtherMembers(t.Context(), cli.Streams{Err: &notes}, a, r)
+			text := fmt.Sprint(notes.String(), err)
+			if (err != nil) != c.fails || !strings.Contains(text, c.want) || strings.Contains(text, c.not) {
+				t.Errorf("checkOtherMembers = %q; want failure %t, and %q without %q", text, c.fails, c.want, c.not)
 			}
 		})
 	}
 }
 
-// A probe that fails ends a recovery, but only warns with --dry-run or --force.
+// A probe that fails ends a recovery, but only warns with --force.
 func TestCheckOtherMembers_WithoutCredentials(t *testing.T) {
 	t.Parallel()
 	missing := filepath.Join(t.TempDir(), "missing")
@@ -221,9 +214,9 @@ func TestCheckOtherMembers_WithoutCredentials(t *testing.T) {
 	for _, a := range []*recoverArgs{{}, {dryRun: true}, {force: true}} {
 		a.peerConnection.Certificates.Files = certs.Files{Cert: missing, Key: missing, CA: missing}
 		var notes strings.Builder
-		_, err := checkOtherMembers(t.Context(), cli.Streams{Err: &notes}, a, r)
+		err := checkOtherMembers(t.Context(), cli.Streams{Err: &notes}, a, r)
 		warns := strings.Contains(notes.String(), "cannot tell whether b is ahead")
-		if want := a.dryRun || a.force; warns != want || (err == nil) != want {
+		if want := a.force; warns != want || (err == nil) != want {
 			t.Errorf("dry run %t, force %t: error %v, notes %q; want only a warning: %t", a.dryRun, a.force, err, notes.String(), want)
 		}
 	}

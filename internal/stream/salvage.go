@@ -43,6 +43,13 @@ func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err err
 	return header.encodeWithBody(nil, next), Counted, nil
 }
 
+// IsDelta reports whether a checkpoint is that of a delta stream. Later points of any other stream make up
+// for lost ones.
+func IsDelta(checkpoint []byte) bool {
+	_, body := Split(checkpoint)
+	return len(body) > 0 && (body[0] == deltaVersion || body[0] == deltaSegmentsVersion)
+}
+
 // salvageCheckpointBody implements Salvage on checkpoint bodies, without their headers.
 func salvageCheckpointBody(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
 	switch {

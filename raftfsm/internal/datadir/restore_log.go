@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -52,11 +53,7 @@ func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 		lacksCheckpoints: r.hasLost(storage.LossOfCheckpoints), lacksProducers: r.hasLost(storage.LossOfDeduplication),
 	}
 	replay.start, _ = db.FlushedState()
-	if r.LogErr = raftlog.CheckPages(GroupDir(r.sourceDir)); r.LogErr == nil {
-		r.LogErr = raftlog.View(GroupDir(r.sourceDir), func(log raftlog.Reader, journalErr error) error {
-			return errors.Join(replay.applyLog(ctx, log), journalErr)
-		})
-	}
+	r.LogErr = replay.applyLogOf(ctx, r.sourceDir)
 	if errors.Is(r.LogErr, storage.ErrLocked) || fileops.IsSystemError(r.LogErr) {
 		return errors.Join(r.LogErr, db.Close())
 	}
@@ -73,6 +70,35 @@ func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 		}
 	}
 	return errors.Join(err, db.Close())
+}
+
+// OpenReplayedCopy copies the state file of a stopped member to path, and applies the member's log to
+// the copy. It fails if part of either cannot be read.
+func OpenReplayedCopy(ctx context.Context, dir, path string) (*storage.DB, error) {
+	if err := copyFile(path, StatePath(dir)); err != nil {
+		return nil, err
+	}
+	db, err := openStagedFile(path)
+	if err != nil {
+		return nil, err
+	}
+
+	replay := logReplay{db: db}
+	replay.start, _ = db.FlushedState()
+	if err := cmp.Or(replay.applyLogOf(ctx, dir), ctx.Err()); err != nil {
+		return nil, errors.Join(err, db.Kill())
+	}
+	return db, nil
+}
+
+// applyLogOf applies the log in a member's data directory.
+func (r *logReplay) applyLogOf(ctx context.Context, dir string) error {
+	if err := raftlog.CheckPages(GroupDir(dir)); err != nil {
+		return err
+	}
+	return raftlog.View(GroupDir(dir), func(log raftlog.Reader, journalErr error) error {
+		return errors.Join(r.applyLog(ctx, log), journalErr)
+	})
 }
 
 // applyLog applies the entries that follow the state file, up to the first unreadable one.

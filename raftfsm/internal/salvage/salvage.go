@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"os"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/producerid"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
@@ -30,9 +32,10 @@ import (
 //  1. Open indexes the batches in the log that the member applied.
 //  2. Compare finds the batches that the cluster lacks.
 //  3. HandIn resubmits them (resubmit.go, streams.go) and saves rejected values in a file.
+//  4. Prove compares all stored values and settings with the cluster's (proof.go, commands.go).
 //
 // Batches that were truncated from the log are merged into the state file, and cannot be
-// resubmitted.
+// resubmitted. Only the last step finds every such loss.
 
 // Cluster is documented at raftfsm.SalvageCluster.
 type Cluster interface {
@@ -57,23 +60,28 @@ type Salvage struct {
 	UnreadableMore int
 	Missing        int
 	Values         []Values
-	Doubtful       int
 	Merged         uint64
-	Unclear        []Values
-	MergedStreams  int
-	Commands       []storage.Entry
 
-	raftDir           string
-	cluster           storage.Cluster  // cluster settings from the state file or the log, if readable
-	coarseValueSpans  []storage.Coarse // time spans with coarse values, from the state file and the log
-	db                *storage.DB      // nil if the state file is unreadable
-	dedupTable        *storage.Books
-	logHasGaps        bool // log entries after the state file's applied index are missing or unreadable
-	logTruncated      bool // the log no longer begins at index 1
-	batchLocations    map[batchID]batchLocation
-	lastSeqByProducer map[storage.ProducerID]uint64 // highest sequence number of each producer in the log
-	streamsInLog      map[storage.MarkKey]struct{}  // metric streams that have values in the log
+	dir, raftDir        string
+	cluster             storage.Cluster  // cluster settings from the state file or the log, if readable
+	coarseValueSpans    []storage.Coarse // time spans with coarse values, from the state file and the log
+	db                  *storage.DB      // nil if the state file is unreadable
+	dedupTable          *storage.Books
+	logHasGaps          bool // log entries after the state file's applied index are missing or unreadable
+	logTruncated        bool // the log no longer begins at index 1
+	logChangesRetention bool
+	batchLocations      map[batchID]batchLocation
+	lastSeqByProducer   map[storage.ProducerID]uint64 // highest sequence number of each producer in the log
+	streamsInLog        map[storage.MarkKey]seriesKey // metric streams that have values in the log
+
+	// Compare sets the fields below.
 	clusterDedupState SettledBatches
+	// the cluster may or may not have writes up to this time of the log clock, and writes of these series
+	noReceiptUntilMs     int64
+	seriesWithoutReceipt map[seriesKey]bool
+	// values in the log that may be absent from the cluster's rows: it can still get them, or has
+	// counted them with a later point of their stream
+	accountedFor valueCountsBySeries
 }
 
 // Values is documented at raftfsm.SalvageValues.
@@ -94,13 +102,15 @@ type batchLocation struct {
 	entryIndex   uint64
 	indexInEntry int
 	contentHash  uint64
+	seenMs       int64
+	isMissing    bool // set by Compare
 }
 
 // Open reads the directory of a stopped member; see raftfsm.OpenSalvage.
 func Open(ctx context.Context, dir string, progress func(entries uint64)) (*Salvage, error) {
 	s := &Salvage{
-		raftDir: datadir.GroupDir(dir), batchLocations: make(map[batchID]batchLocation),
-		lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]struct{}),
+		dir: dir, raftDir: datadir.GroupDir(dir), batchLocations: make(map[batchID]batchLocation),
+		lastSeqByProducer: make(map[storage.ProducerID]uint64), streamsInLog: make(map[storage.MarkKey]seriesKey),
 	}
 	if _, err := os.ReadDir(s.raftDir); err != nil {
 		return nil, fmt.Errorf("raftfsm: %s is not the data directory of a member: %w", dir, err)
@@ -172,10 +182,13 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 		if e.Kind == storage.KindInit && s.cluster.ID == "" {
 			s.cluster, s.ClusterID = *e.Cluster, e.Cluster.ID
 		}
+		if e.Kind == storage.KindRetention || e.Kind == storage.KindRetentionRule {
+			s.logChangesRetention = true
+		}
 		s.coarseValueSpans = append(s.coarseValueSpans, e.Coarse...)
 		for i := range e.Marked {
 			if m := &e.Marked[i]; len(m.Marks) == 1 && countStreamValues(m) > 0 {
-				s.streamsInLog[m.Marks[0].Key] = struct{}{}
+				s.streamsInLog[m.Marks[0].Key] = seriesKey{m.Deltas[0].Metric, m.Deltas[0].Node}.clone()
 			}
 		}
 		var statuses []storage.Status
@@ -195,7 +208,7 @@ func (s *Salvage) indexLoggedBatches(ctx context.Context, progress func(uint64))
 				continue // a retry of a batch that is already indexed
 			}
 			if s.wasIngested(b, statuses, i) {
-				s.batchLocations[name] = batchLocation{e.Index, i, b.Hash}
+				s.batchLocations[name] = batchLocation{entryIndex: e.Index, indexInEntry: i, contentHash: b.Hash, seenMs: b.SeenMs}
 			}
 		}
 		return nil
@@ -285,36 +298,87 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 	return nil
 }
 
-// Compare determines which batches the cluster lacks.
+// Compare determines which batches the cluster lacks. It may be repeated.
 func (s *Salvage) Compare(ctx context.Context, c Cluster) error {
 	if err := s.fetchClusterDedupState(ctx, c); err != nil {
 		return err
 	}
-	logged := make(map[storage.ProducerID]uint64) // number of missing batches in the log, per producer
-	var maybeResent []batchID                     // batches that may have been resent under a different producer ID (producerid.Derive)
-	for name, at := range s.batchLocations {
-		p := s.clusterDedupState.Producers[name.producer]
-		if isSeqUsedByOtherRequest(p, name, at.contentHash) {
-			maybeResent = append(maybeResent, name)
-			continue
+
+	s.noReceiptUntilMs = math.MinInt64
+	s.seriesWithoutReceipt = make(map[seriesKey]bool)
+	if s.db != nil && s.logTruncated {
+		// The stopped member has itself forgotten the producers and streams of that time.
+		s.noReceiptUntilMs = max(s.db.ClockMs()-storage.SeenHorizon.Milliseconds(), s.db.MarksKnownFrom())
+	}
+
+	logged, maybeResent := s.findMissingLoggedBatches()
+	maybeResent = append(maybeResent, s.countMergedBatches(logged)...)
+	if err := s.excludeAlreadyResentBatches(ctx, c, maybeResent); err != nil {
+		return err
+	}
+
+	streams := &salvagedStreams{}
+	if c, ok := c.(StreamCluster); ok {
+		all := maps.Clone(s.streamsInLog)
+		if s.db != nil && s.logTruncated {
+			for _, key := range s.db.MarkKeys() {
+				all[key] = seriesKey{}
+			}
 		}
-		if isSeqProcessed(p, name.seq) {
-			delete(s.batchLocations, name)
-			continue
-		}
-		logged[name.producer]++
-		if name.seq > p.Low+storage.WindowSize {
-			maybeResent = append(maybeResent, name)
+		var err error
+		if streams, err = fetchCheckpoints(ctx, c, all); err != nil {
+			return err
 		}
 	}
-	if s.dedupTable != nil {
-		s.dedupTable.Producers(func(id storage.ProducerID, own storage.ProducerState) {
-			p, ok := s.clusterDedupState.Producers[id]
-			if !ok && own.LastMs < s.producerExpiryCutoffMs() {
-				// The cluster may have ingested this idle producer's batches, and then dropped it
-				// from the deduplication table.
-				return
-			}
+	return s.summariseMissingBatches(ctx, streams)
+}
+
+// findMissingLoggedBatches marks the batches in the log that must be resubmitted. It returns, for each
+// producer, the number of its logged batches that the cluster does not list. It also returns the
+// batches that may have been resent under a different producer ID (producerid.Derive).
+func (s *Salvage) findMissingLoggedBatches() (logged map[storage.ProducerID]uint64, maybeResent []batchID) {
+	logged = make(map[storage.ProducerID]uint64)
+	for name, at := range s.batchLocations {
+		p := s.clusterDedupState.Producers[name.producer]
+		isReused := isSeqUsedByOtherRequest(p, name, at.contentHash)
+		at.isMissing = isReused || !isSeqProcessed(p, name.seq)
+		if at.isMissing {
+			logged[name.producer]++
+		}
+
+		// A producer without its first batch may have expired and returned.
+		mayBeForgotten := at.seenMs < s.producerExpiryCutoffMs() && (p.Low == 0 || name.producer.SharedByRequests())
+		switch {
+		case at.isMissing && mayBeForgotten:
+			// The cluster cannot deduplicate this batch, so only its rows can tell.
+			at.isMissing = false
+			s.noReceiptUntilMs = max(s.noReceiptUntilMs, s.producerExpiryCutoffMs())
+		case at.isMissing && (isReused || name.seq > p.Low+storage.WindowSize):
+			maybeResent = append(maybeResent, name)
+		}
+		s.batchLocations[name] = at
+	}
+	return logged, maybeResent
+}
+
+// countMergedBatches sets Salvage.Merged. Its argument and result are as in findMissingLoggedBatches.
+func (s *Salvage) countMergedBatches(logged map[storage.ProducerID]uint64) (maybeResent []batchID) {
+	s.Merged = 0
+	if s.dedupTable == nil {
+		return nil
+	}
+
+	s.dedupTable.Producers(func(id storage.ProducerID, own storage.ProducerState) {
+		p := s.clusterDedupState.Producers[id]
+		mayBeForgotten := own.LastMs < s.producerExpiryCutoffMs() && (p.Low == 0 || id.SharedByRequests())
+		switch {
+		case mayBeForgotten:
+			s.noReceiptUntilMs = max(s.noReceiptUntilMs, own.LastMs)
+		case id.SharedByRequests():
+			lost := s.findMergedRequests(id, own, p)
+			s.Merged += uint64(len(lost))
+			maybeResent = append(maybeResent, lost...)
+		default:
 			n := countSeqsMissingInCluster(own, p)
 			n -= min(n, logged[id])
 			s.Merged += n
@@ -323,28 +387,28 @@ func (s *Salvage) Compare(ctx context.Context, c Cluster) error {
 					maybeResent = append(maybeResent, batchID{id, number})
 				}
 			}
-		})
-	}
-	if err := s.excludeAlreadyResentBatches(ctx, c, maybeResent); err != nil {
-		return err
-	}
-	streams := &salvagedStreams{}
-	if c, ok := c.(StreamCluster); ok {
-		all := maps.Clone(s.streamsInLog)
-		if s.db != nil && s.logTruncated {
-			for _, key := range s.db.MarkKeys() {
-				all[key] = struct{}{}
-			}
 		}
-		var err error
-		if streams, err = fetchCheckpoints(ctx, c, all); err != nil {
-			return err
+	})
+	return maybeResent
+}
+
+// findMergedRequests returns the requests of a shared producer that neither the log nor the cluster
+// has. Only its hash identifies a request, and both sides drop the hashes up to their Low.
+func (s *Salvage) findMergedRequests(id storage.ProducerID, own, p storage.ProducerState) (lost []batchID) {
+	if own.Low > 0 {
+		s.noReceiptUntilMs = max(s.noReceiptUntilMs, own.LastMs-storage.RequestMemory.Milliseconds())
+	}
+	for i, number := range own.Ahead {
+		name := batchID{id, number}
+		_, isLogged := s.batchLocations[name]
+		switch {
+		case number <= p.Low:
+			s.noReceiptUntilMs = max(s.noReceiptUntilMs, own.LastMs)
+		case !isLogged && (!isSeqProcessed(p, number) || isSeqUsedByOtherRequest(p, name, own.Hashes[i])):
+			lost = append(lost, name)
 		}
 	}
-	if err := s.summariseMissingBatches(ctx, streams); err != nil {
-		return err
-	}
-	return s.countUnsalvageableStreams(ctx, streams)
+	return lost
 }
 
 // producerExpiryCutoffMs returns the log clock time before which producers expire. A producer that
@@ -460,8 +524,9 @@ func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c Cluster, li
 		if _, ok := known.Producers[ids[i]]; !ok {
 			continue
 		}
-		if _, ok := s.batchLocations[name]; ok {
-			delete(s.batchLocations, name)
+		if at, ok := s.batchLocations[name]; ok {
+			at.isMissing = false
+			s.batchLocations[name] = at
 		} else {
 			s.Merged--
 		}
@@ -469,20 +534,31 @@ func (s *Salvage) excludeAlreadyResentBatches(ctx context.Context, c Cluster, li
 	return nil
 }
 
-// valueCountsBySeries accumulates value counts and spans, keyed by metric and node.
-type valueCountsBySeries map[[2]string]*Values
+type seriesKey struct{ metric, node string }
+
+// clone copies the names, which may alias a log entry and would keep all of it in memory.
+func (k seriesKey) clone() seriesKey {
+	return seriesKey{strings.Clone(k.metric), strings.Clone(k.node)}
+}
+
+// valueCountsBySeries accumulates value counts and spans.
+type valueCountsBySeries map[seriesKey]*Values
 
 func (sums valueCountsBySeries) add(deltas []storage.Delta) {
 	for _, d := range deltas {
-		sum := sums[[2]string{d.Metric, d.Node}]
-		if sum == nil {
-			// Clone the names, because they alias the log entry and would keep all of it in memory.
-			sum = &Values{Metric: strings.Clone(d.Metric), Node: strings.Clone(d.Node), Span: window.Span{From: d.Start, To: d.Start}}
-			sums[[2]string{sum.Metric, sum.Node}] = sum
-		}
-		sum.Values += d.Count
-		sum.Span.From, sum.Span.To = min(sum.Span.From, d.Start), max(sum.Span.To, d.Start)
+		sums.addSpan(seriesKey{d.Metric, d.Node}, window.Span{From: d.Start, To: d.Start + 1}, d.Count)
 	}
+}
+
+func (sums valueCountsBySeries) addSpan(key seriesKey, span window.Span, values uint64) {
+	sum := sums[key]
+	if sum == nil {
+		key = key.clone()
+		sum = &Values{Metric: key.metric, Node: key.node, Span: span}
+		sums[key] = sum
+	}
+	sum.Values += values
+	sum.Span = spanset.Enclosing(sum.Span, span)
 }
 
 // sortedList returns the value counts, sorted by metric and node. It widens their time spans to
@@ -491,7 +567,7 @@ func (sums valueCountsBySeries) sortedList(base window.Width) []Values {
 	list := make([]Values, 0, len(sums))
 	for _, sum := range sums {
 		own := *sum
-		own.Span = window.Span{From: base.Floor(sum.Span.From), To: base.Bucket(sum.Span.To).Span().To}
+		own.Span = sum.Span.Outward(base)
 		list = append(list, own)
 	}
 	slices.SortFunc(list, func(a, b Values) int {
@@ -508,58 +584,58 @@ func (s *Salvage) baseWidth() window.Width {
 	return window.TenSeconds
 }
 
-// summariseMissingBatches counts the values in the missing batches. It also lists the admin
-// commands that the cluster may have lost. A command is omitted if the cluster has all batches of
-// the log up to some later entry.
+// summariseMissingBatches counts the values in the missing batches and stream updates, and finds the
+// streams without a receipt.
 func (s *Salvage) summariseMissingBatches(ctx context.Context, streams *salvagedStreams) error {
-	missing, unclear := make(valueCountsBySeries), make(valueCountsBySeries)
+	missing, counted := make(valueCountsBySeries), make(valueCountsBySeries)
+	s.Missing = 0
 	err := s.forEachEntry(ctx, func(e *storage.Entry) error {
-		switch e.Kind {
-		case storage.KindDelete, storage.KindQuarantine, storage.KindRetention, storage.KindRetentionRule, storage.KindAcceptClock, storage.KindSetClock:
-			s.Commands = append(s.Commands, *e)
-		}
 		for i := range e.Batches {
-			b := &e.Batches[i]
-			if !s.isBatchMissing(e, i) {
-				continue
+			if s.isBatchMissing(e, i) {
+				s.Missing++
+				missing.add(e.Batches[i].Deltas)
 			}
-			s.Missing++
-			if _, ok := s.clusterDedupState.Producers[b.Producer]; !ok && b.SeenMs < s.producerExpiryCutoffMs() {
-				s.Doubtful++
-			}
-			missing.add(b.Deltas)
 		}
-		known := len(e.Batches) > 0
 		for i := range e.Marked {
-			change, ok := streams.nextCheckpointChange(&e.Marked[i], e.ClockMs)
+			m := &e.Marked[i]
+			change, ok := streams.nextCheckpointChange(m, e.ClockMs)
 			if !ok {
 				continue
 			}
 			switch next, verdict := change.compareWithCluster(); verdict {
 			case stream.Counted:
 				s.Missing++
-				missing.add(e.Marked[i].Deltas)
+				missing.add(m.Deltas)
 				// compare the stream's later updates as if this update had already been resubmitted
 				change.stream.clusterCheckpoint = next
 			case stream.Conflict:
-				unclear.add(e.Marked[i].Deltas)
-			// The cluster's checkpoint already holds this very point, so the cluster has applied
-			// the log entry. A checkpoint with a later point (stream.Late) would not prove that.
-			case stream.Repeated:
-				known = true
+				for _, d := range m.Deltas {
+					s.seriesWithoutReceipt[seriesKey{d.Metric, d.Node}.clone()] = true
+				}
+			default:
+				if !stream.IsDelta(change.newCheckpoint) {
+					counted.add(m.Deltas)
+				}
 			}
-		}
-		if known && s.Missing == 0 {
-			s.Commands = nil
 		}
 		return nil
 	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
-	s.Values, s.Unclear = missing.sortedList(s.baseWidth()), unclear.sortedList(s.baseWidth())
+	if err == nil {
+		err = s.findStreamsWithoutReceipt(ctx, streams)
+	}
+
+	s.Values = missing.sortedList(s.baseWidth())
+	s.accountedFor = missing
+	for key, v := range counted {
+		if !s.seriesWithoutReceipt[key] {
+			s.accountedFor.addSpan(key, v.Span, v.Values)
+		}
+	}
 	return err
 }
 
 // isBatchMissing reports whether the cluster lacks batch i of an entry.
 func (s *Salvage) isBatchMissing(e *storage.Entry, i int) bool {
 	at, ok := s.batchLocations[batchID{e.Batches[i].Producer, e.Batches[i].Seq}]
-	return ok && at.entryIndex == e.Index && at.indexInEntry == i
+	return ok && at.isMissing && at.entryIndex == e.Index && at.indexInEntry == i
 }

@@ -2,6 +2,7 @@ package salvage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -67,7 +68,7 @@ type salvagedStream struct {
 }
 
 // fetchCheckpoints reads the cluster's checkpoints for the given streams.
-func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.MarkKey]struct{}) (*salvagedStreams, error) {
+func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.MarkKey]seriesKey) (*salvagedStreams, error) {
 	t := &salvagedStreams{byCheckpointKey: make(map[storage.MarkKey]*salvagedStream, len(streams))}
 	for keys := range slices.Chunk(slices.Collect(maps.Keys(streams)), MaxStreams) {
 		list := make([]storage.Marked, len(keys))
@@ -86,10 +87,10 @@ func fetchCheckpoints(ctx context.Context, c StreamCluster, streams map[storage.
 	return t, nil
 }
 
-// countUnsalvageableStreams sets Salvage.MergedStreams. It counts the streams whose lost values
-// were truncated from the log. Such a stream is recognised by its checkpoint: the stopped member's
-// is newer than anything that the log can give the cluster.
-func (s *Salvage) countUnsalvageableStreams(ctx context.Context, t *salvagedStreams) error {
+// findStreamsWithoutReceipt records the streams that may have lost values before the log begins. Such
+// a stream is recognised by its checkpoint: nothing that the log can give the cluster covers the
+// stopped member's.
+func (s *Salvage) findStreamsWithoutReceipt(ctx context.Context, t *salvagedStreams) error {
 	if s.db == nil || !s.logTruncated {
 		return nil
 	}
@@ -102,9 +103,18 @@ func (s *Salvage) countUnsalvageableStreams(ctx context.Context, t *salvagedStre
 			if len(own[i]) == 0 {
 				continue
 			}
-			if _, verdict, err := stream.Salvage(t.byCheckpointKey[key].clusterCheckpoint, nil, own[i]); err != nil || verdict != stream.Repeated && verdict != stream.Late {
-				s.MergedStreams++
+			_, verdict, err := stream.Salvage(t.byCheckpointKey[key].clusterCheckpoint, nil, own[i])
+			if err == nil && (verdict == stream.Repeated || verdict == stream.Late) {
+				continue
 			}
+
+			// A checkpoint does not name its series.
+			if series, ok := s.streamsInLog[key]; ok {
+				s.seriesWithoutReceipt[series] = true
+				continue
+			}
+			header, _ := stream.Split(own[i])
+			s.noReceiptUntilMs = max(s.noReceiptUntilMs, cmp.Or(header.LastMs, s.db.ClockMs()))
 		}
 	}
 	return nil
@@ -180,8 +190,7 @@ func (r *resubmitter) resubmitStreams(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	unclear := make(valueCountsBySeries)
-	err = r.salvage.forEachEntry(ctx, func(e *storage.Entry) error {
+	return r.salvage.forEachEntry(ctx, func(e *storage.Entry) error {
 		var list []pendingStreamValues
 		size := 0
 		for i := range e.Marked {
@@ -192,7 +201,7 @@ func (r *resubmitter) resubmitStreams(ctx context.Context) error {
 			}
 			if size > salvageStreamBytes || len(list) == MaxStreams ||
 				slices.ContainsFunc(list, func(g pendingStreamValues) bool { return g.change.stream == change.stream }) {
-				if err := r.submitStreams(ctx, c, list, unclear); err != nil {
+				if err := r.submitStreams(ctx, c, list); err != nil {
 					return err
 				}
 				list, size = nil, 0
@@ -203,29 +212,25 @@ func (r *resubmitter) resubmitStreams(ctx context.Context) error {
 				size += len(m.Deltas[k].Sketch)
 			}
 		}
-		return r.submitStreams(ctx, c, list, unclear)
+		return r.submitStreams(ctx, c, list)
 	}, func(uint64, error) {}) // indexLoggedBatches has already reported unreadable entries
-	r.salvage.Unclear = unclear.sortedList(r.salvage.baseWidth())
-	return err
 }
 
 // submitStreams resubmits the given stream updates, except the updates that the cluster already
 // has. Each update must belong to a different stream. An update is retried if the compare-and-swap
 // on its checkpoint fails.
-func (r *resubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues, unclear valueCountsBySeries) error {
+func (r *resubmitter) submitStreams(ctx context.Context, c StreamCluster, list []pendingStreamValues) error {
 	for len(list) > 0 {
 		var marked []storage.Marked
 		var given []pendingStreamValues
 		for _, g := range list {
 			next, verdict := g.change.compareWithCluster()
-			switch verdict {
-			case stream.Counted:
-				now := g.change.stream.clusterCheckpoint
-				marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: g.update.Marks[0].Key, Before: storage.MarkHash(now), Value: next}}, Deltas: g.update.Deltas})
-				given = append(given, g)
-			case stream.Conflict:
-				unclear.add(g.update.Deltas)
+			if verdict != stream.Counted {
+				continue
 			}
+			now := g.change.stream.clusterCheckpoint
+			marked = append(marked, storage.Marked{Marks: []storage.Mark{{Key: g.update.Marks[0].Key, Before: storage.MarkHash(now), Value: next}}, Deltas: g.update.Deltas})
+			given = append(given, g)
 		}
 		list = nil
 		if len(marked) == 0 {

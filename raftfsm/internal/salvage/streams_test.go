@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -34,7 +33,7 @@ type streamSender struct {
 }
 
 func newStreamWorld(t *testing.T, seed uint64, senders int) *streamWorld {
-	w := &streamWorld{salvageWorld: newSalvageWorld(t, seed), clock: time.Unix(testStart, 0)}
+	w := &streamWorld{salvageWorld: newSalvageWorldAt(t, seed, testStart*1000), clock: time.Unix(testStart, 0)}
 	w.quiet = true
 	for i := range senders {
 		w.senders = append(w.senders, &streamSender{node: fmt.Sprint("n", i), cumulative: i%2 == 0, start: w.clock.UnixNano()})
@@ -222,8 +221,8 @@ func TestSalvage_CountsStreamsOnce(t *testing.T) {
 		w.exports(w.r.IntN(40))
 		s, done := w.salvage(w)
 		handedIn += done.Values
-		if len(s.Unclear)+len(done.Refused) > 0 {
-			t.Errorf("unclear %v, rejected %v, want neither", s.Unclear, done.Refused)
+		if len(s.seriesWithoutReceipt)+len(done.Refused) > 0 {
+			t.Errorf("unclear %v, rejected %v, want neither", s.seriesWithoutReceipt, done.Refused)
 		}
 		w.exports(w.r.IntN(40))
 		w.clock = time.Time{} // no more responses are lost
@@ -261,8 +260,8 @@ func TestSalvage_ReportsUnclearStreams(t *testing.T) {
 		change(w, s)
 		before := countsByNode(t, w.now.db)[s.node]
 		found, done := w.salvage(cluster(w))
-		if len(found.Unclear) != want || want == 1 && (found.Unclear[0].Values != recorded || found.Unclear[0].Metric != "m") || done.Values != uint64(1-want)*recorded {
-			t.Errorf("%s: unclear %v, handed in %+v, recorded %d", desc, found.Unclear, done, recorded)
+		if len(found.seriesWithoutReceipt) != want || done.Values != uint64(1-want)*recorded {
+			t.Errorf("%s: unclear %v, handed in %+v, recorded %d", desc, found.seriesWithoutReceipt, done, recorded)
 		}
 		if got := countsByNode(t, w.now.db)[s.node]; got != before+done.Values {
 			t.Errorf("%s: %d values, and %d before the salvage", desc, got, before)
@@ -280,7 +279,7 @@ func TestSalvage_ReportsUnclearStreams(t *testing.T) {
 	f("a cluster that takes no streams", func(w *streamWorld) Cluster { return w.salvageWorld }, func(*streamWorld, *streamSender) {}, 1)
 }
 
-// Streams with values in the truncated part of the log are counted in MergedStreams. The values
+// Streams with values in the truncated part of the log remain behind. The values
 // still in the log are resubmitted.
 func TestSalvage_CountsTruncatedStreams(t *testing.T) {
 	t.Parallel()
@@ -298,16 +297,14 @@ func TestSalvage_CountsTruncatedStreams(t *testing.T) {
 	if err := errors.Join(w.old.db.Flush(t.Context()), w.old.logs.DeleteRange(1, w.old.index)); err != nil {
 		t.Fatal(err)
 	}
-	cut := kept.recorded
 	record(kept) // the checkpoint before this point was truncated
-	cut = kept.recorded - cut
 	first := kept.recorded
 	record(kept)
 	record(whole)
 	w.stop()
-	found, done := w.salvage(quietStreams{w, 0})
-	if found.MergedStreams != 2 || len(found.Unclear) != 1 || found.Unclear[0].Values != cut {
-		t.Errorf("%d streams of which the log has lost something, unclear %v, want 2 and %d values", found.MergedStreams, found.Unclear, cut)
+	_, done := w.salvage(quietStreams{w, 0})
+	if got, want := w.remains(quietStreams{w, 0}), fmt.Sprintf("lacking %d, lacking %d", lost.recorded, first); got != want {
+		t.Errorf("%q remains, want %q", got, want)
 	}
 	got := countsByNode(t, w.now.db)
 	if got[lost.node] != 0 || got[kept.node] != kept.recorded-first || got[whole.node] != whole.recorded || done.Values != got[kept.node]+got[whole.node] {
@@ -315,25 +312,29 @@ func TestSalvage_CountsTruncatedStreams(t *testing.T) {
 	}
 }
 
-// If the cluster has some values from the log, it also has the deletes before them, so these are
-// not listed.
-func TestSalvage_ListsDeletesAfterKnownStreams(t *testing.T) {
+// A later point of a cumulative stream brings the lost values, though in another bucket.
+func TestProve_AcceptsARepairedStream(t *testing.T) {
 	t.Parallel()
 	w := newStreamWorld(t, 1, 1)
-	record := func(metric string, to ...*clusterFork) {
-		for _, h := range to {
-			h.apply(t, storage.Entry{Kind: storage.KindDelete, Deletion: &storage.Deletion{Metric: metric, Span: window.Span{From: window.MinTime, To: window.MaxTime}}})
-		}
-		for before := w.senders[0].recorded; w.senders[0].recorded == before; {
-			w.export(w.senders[0])
-		}
+	s := w.senders[0]
+	point := func(seconds time.Duration, count uint64) {
+		s.unacked = []stream.Point{{
+			Start: s.start, At: s.start + int64(seconds*time.Second), Cumulative: true,
+			Histogram: sketch.Exponential{Scale: 3, Positive: []sketch.ExponentialBin{{Count: count}}},
+		}}
+		w.send(s)
 	}
-	record("known", &w.old, &w.now)
+	point(1, 1)
 	w.forked = true
-	record("unknown", &w.old)
+	point(21, 3)
 	w.stop()
-	if found, _ := w.salvage(quietStreams{w, 0}); len(found.Commands) != 1 || found.Commands[0].Deletion.Metric != "unknown" {
-		t.Errorf("commands that the cluster may not know: %+v, want the delete of unknown", found.Commands)
+	if got := w.remains(quietStreams{w, 0}); got != "missing 1" {
+		t.Errorf("%q remains before the next point, want one update", got)
+	}
+
+	point(41, 7)
+	if got := w.remains(quietStreams{w, 0}); got != "" {
+		t.Errorf("%q remains, want nothing", got)
 	}
 }
 

@@ -30,6 +30,7 @@ type clusterFork struct {
 	logs     *raftlog.Store
 	unsynced []*raft.Log // entries not yet written to logs
 	index    uint64
+	clockMs  int64
 }
 
 // sync writes the pending entries to the log.
@@ -44,7 +45,7 @@ func (h *clusterFork) sync(t testing.TB) {
 func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 	t.Helper()
 	h.index++
-	e.Index, e.Term, e.ClockMs = h.index, 1, 1<<50
+	e.Index, e.Term, e.ClockMs = h.index, 1, h.clockMs
 	var data []byte
 	switch e.Kind {
 	case storage.KindInit:
@@ -53,8 +54,16 @@ func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 		data = encodeAll(t, e.ClockMs, e.Batches)
 	case storage.KindMarked:
 		data = encodeMarked(t, e.ClockMs, e.Marked)
-	case storage.KindDelete:
+	case storage.KindDelete, storage.KindQuarantine:
 		data = codec.EncodeRemoval(e.ClockMs, &e, commandid.None)
+	case storage.KindFormat:
+		data = codec.EncodeFormat(e.ClockMs, e.Format)
+	case storage.KindRetention:
+		data = codec.EncodeRetention(e.ClockMs, e.Tiers)
+	case storage.KindAcceptClock:
+		data = codec.EncodeAcceptClock(e.ClockMs)
+	case storage.KindToken:
+		data = codec.EncodeToken(e.ClockMs, e.Token)
 	}
 	if h.logs != nil {
 		h.unsynced = append(h.unsynced, &raft.Log{Index: e.Index, Term: 1, Type: raft.LogCommand, Data: data})
@@ -103,6 +112,10 @@ type salvageSent struct {
 }
 
 func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
+	return newSalvageWorldAt(t, seed, 1<<50)
+}
+
+func newSalvageWorldAt(t *testing.T, seed uint64, clockMs int64) *salvageWorld {
 	w := &salvageWorld{t: t, r: rand.New(rand.NewPCG(seed, 1)), dir: testenv.MemoryDir(t)}
 	open := func(path string) *storage.DB {
 		db, err := storage.Open(path, storage.Options{FlushEvery: -1})
@@ -127,6 +140,7 @@ func newSalvageWorld(t *testing.T, seed uint64) *salvageWorld {
 	t.Cleanup(func() { _ = w.now.db.Kill() }) // only its memory was of interest
 	cluster := storage.Cluster{ID: "c1", Precision: 7, Tiers: window.ForeverTiers()}
 	for _, h := range []*clusterFork{&w.old, &w.now} {
+		h.clockMs = clockMs
 		h.apply(t, storage.Entry{Kind: storage.KindInit, Cluster: &cluster})
 	}
 	for range 1 + w.r.IntN(3) {
@@ -219,7 +233,7 @@ func (w *salvageWorld) Settled(_ context.Context, ids []storage.ProducerID) (Set
 	defer w.mu.Unlock()
 	w.busy()
 	known, _ := w.now.db.ProducersOf(ids)
-	return SettledBatches{ClusterID: "c1", ClockMs: 1 << 50, Producers: known}, nil
+	return SettledBatches{ClusterID: "c1", ClockMs: w.now.clockMs, Producers: known}, nil
 }
 
 var errSalvageKilled = errors.New("killed")

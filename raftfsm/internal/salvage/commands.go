@@ -1,0 +1,141 @@
+package salvage
+
+import (
+	"slices"
+
+	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// A lost admin command may have left the log too. So it is recognised by its effect, which the
+// directory has and the cluster lacks. It is no longer listed once the operator has repeated it.
+
+// deleteSuspect is a delete of the directory of which the cluster has no record.
+type deleteSuspect struct {
+	storage.Deletion
+	metrics window.Selector
+	nodes   window.NodeMatcher
+	isLost  bool // the cluster has selected values that the directory has not
+}
+
+type deleteSuspects []deleteSuspect
+
+func findUnrecordedDeletes(own, cluster *storage.DB) (suspects deleteSuspects, err error) {
+	recorded := cluster.Deletes()
+	for _, d := range own.Deletes() {
+		// Members may record different starts for one delete.
+		i := slices.IndexFunc(recorded, func(r storage.Deletion) bool {
+			r.Span.From = d.Span.From
+			return isSameSelection(r, d)
+		})
+		if i >= 0 {
+			recorded = slices.Delete(recorded, i, i+1)
+			continue
+		}
+
+		suspect := deleteSuspect{Deletion: d}
+		if suspect.metrics, err = window.ParseSelector(d.Metric); err != nil {
+			return nil, err
+		}
+		if suspect.nodes, err = window.CompileNodes(d.Nodes); err != nil {
+			return nil, err
+		}
+		suspects = append(suspects, suspect)
+	}
+	return suspects, nil
+}
+
+// noteSurplus records that the cluster has more values of a series in a span than the directory.
+func (l deleteSuspects) noteSurplus(key seriesKey, span window.Span) {
+	for i := range l {
+		d := &l[i]
+		if !d.isLost && span.From < d.Span.To && d.Span.From < span.To {
+			d.isLost = d.nodes.Match(key.node) && d.metrics.Match(window.Metric(key.metric))
+		}
+	}
+}
+
+func (l deleteSuspects) lost() (commands []storage.Entry) {
+	for _, d := range l {
+		if d.isLost {
+			commands = append(commands, storage.Entry{Kind: storage.KindDelete, Deletion: &d.Deletion})
+		}
+	}
+	return commands
+}
+
+func isSameSelection(a, b storage.Deletion) bool {
+	return a.Metric == b.Metric && a.Span == b.Span && slices.Equal(a.Nodes, b.Nodes)
+}
+
+// findLostSettings returns the commands that give the cluster the quarantines, retention and
+// revocations of the directory.
+func (s *Salvage) findLostSettings(own, cluster *storage.DB) []storage.Entry {
+	commands := slices.Concat(findLostRulings(own, cluster), findLostRevocations(own, cluster))
+
+	// The state does not say which side has changed its retention. Only a whole log can rule that out.
+	if s.logTruncated || s.logChangesRetention {
+		commands = append(commands, findOtherRetention(own, cluster)...)
+	}
+	return commands
+}
+
+func findLostRulings(own, cluster *storage.DB) (commands []storage.Entry) {
+	ours, _ := own.Rulings()
+	theirs, _ := cluster.Rulings()
+	for _, r := range ours {
+		// A rule that the cluster has ended is known to it, unless it ended before this one began.
+		isKnown := slices.ContainsFunc(theirs, func(t storage.Ruling) bool {
+			return t.Release == r.Release && isSameSelection(t.Deletion, r.Deletion) && (t.Ended == 0 || t.EndedMs >= r.AtMs)
+		})
+
+		// A release ends together with its quarantine, which may still be active in the cluster.
+		matters := r.Ended == 0 || r.Release && slices.ContainsFunc(ours, func(ended storage.Ruling) bool {
+			return ended.Ended == r.Index && slices.ContainsFunc(theirs, func(t storage.Ruling) bool {
+				return t.Ended == 0 && t.Index == ended.Index && t.AtMs == ended.AtMs
+			})
+		})
+		if matters && !isKnown {
+			commands = append(commands, storage.Entry{Kind: storage.KindQuarantine, Quarantine: &r.Quarantine})
+		}
+	}
+	return commands
+}
+
+// findLostRevocations returns an entry for each token of the cluster that the directory has revoked
+// or rotated. Only the entry of a rotation has secrets.
+func findLostRevocations(own, cluster *storage.DB) (commands []storage.Entry) {
+	ours := own.Tokens()
+	for _, t := range cluster.Tokens() {
+		i := slices.IndexFunc(ours, func(o storage.Token) bool { return o.Name == t.Name })
+		switch {
+		case i < 0 && t.CreatedMs < own.ClockMs():
+			commands = append(commands, storage.Entry{Kind: storage.KindToken, Token: &storage.Token{Name: t.Name}})
+		case i >= 0 && ours[i].Supersedes(&t):
+			commands = append(commands, storage.Entry{Kind: storage.KindToken, Token: &ours[i]})
+		}
+	}
+	return commands
+}
+
+func findOtherRetention(own, cluster *storage.DB) (commands []storage.Entry) {
+	ownSettings, _ := own.Cluster()
+	settings, _ := cluster.Cluster()
+	if !slices.Equal(ownSettings.Tiers, settings.Tiers) {
+		commands = append(commands, storage.Entry{Kind: storage.KindRetention, Tiers: ownSettings.Tiers})
+	}
+
+	ours, theirs := own.RetentionRules().Active(), cluster.RetentionRules().Active()
+	for _, r := range ours {
+		if !slices.Contains(theirs, r) {
+			commands = append(commands, storage.Entry{Kind: storage.KindRetentionRule, RetentionRule: &r})
+		}
+	}
+	for _, r := range theirs {
+		if !slices.ContainsFunc(ours, func(o retention.Rule) bool { return o.Pattern == r.Pattern }) {
+			commands = append(commands, storage.Entry{Kind: storage.KindRetentionRule, RetentionRule: &retention.Rule{Pattern: r.Pattern}})
+		}
+	}
+	return commands
+}
