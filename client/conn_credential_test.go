@@ -29,14 +29,19 @@ type authGuard struct {
 	*fakeNetwork
 	secret    string
 	forbidden string // name of a procedure that the token may not call
+	needsTLS  bool
 	seen      []string
 }
 
 func (g *authGuard) Do(r *http.Request) (*http.Response, error) {
 	g.mu.Lock()
-	g.seen = append(g.seen, r.Header.Get("Authorization"))
+	if r.URL.Path != "/healthz" {
+		g.seen = append(g.seen, r.Header.Get("Authorization"))
+	}
 	var err *connect.Error
 	switch {
+	case g.needsTLS:
+		err = api.Error(connect.CodeUnauthenticated, api.ErrorDetail{Reason: api.ReasonNeedsTLS}, api.NeedsTLSMessage)
 	case r.Header.Get("Authorization") == "":
 		err = api.Error(connect.CodeUnauthenticated, api.ErrorDetail{Reason: api.ReasonNeedsCredentials}, "who are you?")
 	case r.Header.Get("Authorization") != "Bearer "+g.secret:
@@ -144,6 +149,26 @@ func TestClient_SendsItsToken(t *testing.T) {
 		}
 		time.Sleep(reload.Interval)
 		f("Bearer dmt_2")
+	})
+}
+
+func TestClient_WithholdsItsTokenIfTLSIsRequired(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := &authGuard{fakeNetwork: newFakeNetwork(newFakeCluster(), "a:1"), needsTLS: true}
+		c, err := New([]string{"a:1"}, Options{Token: "dmt_1", HTTPClient: g, Logger: slog.New(slog.DiscardHandler)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer closeNow(t, c)
+
+		_, err = c.Status(t.Context())
+		if e, ok := errors.AsType[*RefusedError](err); !ok || e.Reason != api.ReasonNeedsTLS {
+			t.Errorf("Status = %v, want the reason %s", err, api.ReasonNeedsTLS)
+		}
+		if sent := strings.Join(g.seen, ""); sent != "" {
+			t.Errorf("Authorization: %q, want none", sent)
+		}
 	})
 }
 

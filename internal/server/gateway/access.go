@@ -137,7 +137,7 @@ func (g *Clusters) probeMembers(ctx context.Context) bool {
 		if err != nil {
 			return false
 		}
-		res, err := credentialTransport{g.transport}.Do(req)
+		res, err := g.client.Do(req)
 		if err != nil {
 			return false
 		}

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"net"
 	"net/http"
 	"sync/atomic"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
@@ -122,6 +124,41 @@ func TestAuthorize_RemembersOnlyAMonitorGrantUntilADenial(t *testing.T) {
 			if got := authorize(step.permission, step.clusters); got != step.want {
 				t.Errorf("step %d: Authorize with the decisions %v = %v, want %v", i, step.clusters, got, step.want)
 			}
+		}
+	})
+}
+
+func TestAuthorize_WithholdsTheTokenIfTLSIsRequired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := new(memnet.Network)
+		l, err := network.Listen("127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		var requests atomic.Int64
+		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			requests.Add(1)
+			if token := r.Header.Get("Authorization"); token != "" {
+				t.Errorf("%s has the token %q", r.URL.Path, token)
+			}
+			http.Error(w, api.NeedsTLSMessage, http.StatusUnauthorized)
+		})}
+		go server.Serve(l)
+		defer server.Close()
+
+		g, err := New(Config{
+			Timeout: time.Minute, Clusters: []Cluster{{Name: "eu", Addresses: []string{"member:7171"}}},
+			Dial:        func(ctx context.Context, _ string) (net.Conn, error) { return network.Dial(ctx, l.Addr().String()) },
+			ObserveCall: func(string, string, time.Duration, int) {},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer g.Close()
+
+		ctx := auth.WithCredentials(t.Context(), auth.Credentials{}.WithSecret("dmt_1"))
+		if err := g.Authorize(ctx, route.Admin); err == nil || requests.Load() == 0 {
+			t.Errorf("Authorize = %v after %d requests, want a denial", err, requests.Load())
 		}
 	})
 }

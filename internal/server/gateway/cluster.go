@@ -85,12 +85,15 @@ func parseAddress(address string, secure bool) (*url.URL, error) {
 }
 
 // credentialTransport adds the credentials of the gateway's caller to each request. It follows no redirects.
-type credentialTransport struct{ base http.RoundTripper }
+type credentialTransport struct {
+	base  http.RoundTripper
+	guard *api.TokenGuard
+}
 
 // Do implements connect.HTTPClient.
 func (t credentialTransport) Do(r *http.Request) (*http.Response, error) {
 	auth.CredentialsOf(r.Context()).AddTo(r.Header)
-	return t.base.RoundTrip(r)
+	return t.guard.Do(r, t.base.RoundTrip)
 }
 
 // readTransport repeats a request that fails on a connection from the pool, which the member may just have closed.

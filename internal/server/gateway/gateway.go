@@ -110,6 +110,7 @@ type Clusters struct {
 	writeTo   *cluster                   // nil if writes are rejected
 	writer    dmtv1connect.TrackerClient // calls writeTo
 	transport *http.Transport
+	client    credentialTransport
 	hasTokens atomic.Bool
 	grants    grantCache
 	readiness readinessCache
@@ -141,8 +142,8 @@ func New(cfg Config) (*Clusters, error) {
 		}
 	}
 
-	g := &Clusters{cfg: cfg, transport: transport}
-	client := credentialTransport{transport}
+	client := credentialTransport{transport, new(api.TokenGuard)}
+	g := &Clusters{cfg: cfg, transport: transport, client: client}
 	reader := readTransport{client}
 
 	for _, settings := range cfg.Clusters {

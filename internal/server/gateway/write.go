@@ -146,7 +146,7 @@ func (g *Clusters) WriteHandler(
 			},
 			Transport: roundTripFunc(func(out *http.Request) (*http.Response, error) {
 				// The proxy's own context would pass the member's progress reports on to the sender.
-				return writeTransport{g.writeTo, credentialTransport{g.transport}}.RoundTrip(out.WithContext(r.Context()))
+				return writeTransport{g.writeTo, g.client}.RoundTrip(out.WithContext(r.Context()))
 			}),
 			ModifyResponse: func(res *http.Response) error {
 				var err error
@@ -203,7 +203,7 @@ func (g *Clusters) reportRejectedBody(r *http.Request, reason string) {
 	report.Header.Set("Content-Type", r.Header.Get("Content-Type"))
 	report.Header.Set(api.RejectedBodyHeader, reason)
 
-	transport := writeTransport{g.writeTo, credentialTransport{g.transport}}
+	transport := writeTransport{g.writeTo, g.client}
 	if res, err := transport.Do(report); err == nil {
 		_ = res.Body.Close()
 	}
