@@ -73,7 +73,7 @@ type RecoverOptions struct {
 	// DryRun reports the result without changing the directory.
 	DryRun bool
 	// AcceptDamage allows the recovery of a corrupt directory. Corrupt records remain, and the log
-	// is truncated before its first corrupt entry.
+	// is truncated before its first corrupt entry, except for changes of tokens.
 	AcceptDamage bool
 	// Progress, if not nil, is called with the number of records and entries checked.
 	Progress func(uint64)
@@ -109,8 +109,10 @@ type Recovery struct {
 // (storage.ErrLocked), or starts there meanwhile, is not touched. An interrupted restore is
 // restarted from the beginning.
 //
-// With AcceptDamage, if file is the state file in a stopped member's directory, the later entries of
-// that member's log are applied too. The file and the log are never modified.
+// If file is the state file in a stopped member's directory, the later entries of that member's log
+// are applied too. The file and the log are never modified.
+//
+// The tokens are those of the replaced member, as far as its files are readable and not older.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
 	r, err := datadir.Restore(ctx, file, dir, datadir.RestoreOptions(o))
 	return Restored(r), err
@@ -138,17 +140,17 @@ type RestoreOptions struct {
 
 // Restored is the result of Restore.
 type Restored struct {
-	ID    string
-	State storage.FlushedState
-	// Tokens are the access tokens in the backup, including any that were revoked since.
+	ID     string
+	State  storage.FlushedState
 	Tokens []storage.Token
+	// TokensAreCurrent is set if the replaced member could tell how the tokens have changed since the
+	// backup. Otherwise Tokens may include revoked ones.
+	TokensAreCurrent bool
 	// Again is set if the directory held an interrupted restore, which this call has restarted.
 	Again bool
 	// Losses lists the data that could not be read.
 	Losses []storage.Loss
 
-	// LogIgnored is set if the file is a member's state file, and was restored without AcceptDamage.
-	LogIgnored bool
 	// LogEntries counts the entries applied from the member's log. The last ones may be uncommitted.
 	LogEntries uint64
 	// LogErr says why the rest of that log could not be applied. Losses then has a storage.LossOfWrites.

@@ -344,3 +344,58 @@ func TestRecover_ListsTheTokensOfStateAndLog(t *testing.T) {
 		}
 	})
 }
+
+// A revocation behind a corrupt entry is not dropped with the rest of the log.
+func TestRecover_KeepsTokenChangesAfterDamage(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		m := c.members[0]
+		set := func(name string, secrets int) {
+			t.Helper()
+			if err := m.running().SetToken(t.Context(), &storage.Token{Name: name, Role: "admin", Secrets: make([]storage.Secret, secrets)}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		set("kept", 1)
+		set("revoked", 1)
+		flushed, _ := m.backup(window.Linearizable)
+		corrupt := c.ingest(testBatch(t, 1, 1, "a", 1)).Index
+		set("revoked", 0)
+		m.kill()
+		if err := os.Rename(flushed, datadir.StatePath(m.dir)); err != nil {
+			t.Fatal(err)
+		}
+		replaceLoggedCommand(t, m.dir, corrupt, []byte("corrupt"))
+
+		restored, err := Restore(t.Context(), datadir.StatePath(m.dir), c.newDir(), RestoreOptions{AcceptDamage: true})
+		if err != nil || len(restored.Tokens) != 1 {
+			t.Errorf("Restore = %+v, %v; want one token", restored.Tokens, err)
+		}
+
+		mustRecover(t, m.dir, RecoverOptions{AcceptDamage: true})
+		m.start()
+		c.leader()
+		c.ingest(testBatch(t, 1, 1, "a", 1))
+		if got := m.running().Store().Tokens(); len(got) != 1 || got[0].Name != "kept" {
+			t.Errorf("tokens after the recovery: %+v, want only kept", got)
+		}
+	})
+}
+
+// replaceLoggedCommand changes the data of one entry in a stopped member's log.
+func replaceLoggedCommand(t *testing.T, dir string, index uint64, data []byte) {
+	t.Helper()
+	log, err := raftlog.Open(datadir.GroupDir(dir), raftlog.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	last, err := log.LastIndex()
+	var entries []*raft.Log
+	for i := index; i <= last; i++ {
+		entries = append(entries, new(raft.Log))
+		err = errors.Join(err, log.GetLog(i, entries[i-index]))
+	}
+	entries[0].Data = data
+	if err := errors.Join(err, log.DeleteRange(index, last), log.StoreLogs(entries), log.Close()); err != nil {
+		t.Fatal(err)
+	}
+}

@@ -48,21 +48,22 @@ the command; if DIR was empty before, no member can start there until then. A ba
 of an older layout is not modified, but DIR gets the current layout, which the release
 that wrote the backup cannot open.
 
-With --stdin, the backup is read from a pipe. A truncated stream is always rejected.
+With --stdin, or "-" as FILE, the backup is read from a pipe. A truncated stream is rejected.
 --stall-timeout begins with the first byte, because "dmt backup --stdout" verifies the
 whole backup before it writes any.
 
-With --accept-damage, restore keeps everything readable of a corrupt FILE, and lists the
-lost metrics and time spans. FILE may be group-0/state.db in the directory of a stopped
-member; the writes that are only in that member's log are then restored too. FILE itself
+FILE may be group-0/state.db in the directory of a stopped member; the writes that are
+only in that member's log are then restored too. With --accept-damage, restore keeps
+everything readable of a corrupt FILE, and lists the lost metrics and time spans. FILE itself
 is never changed. For other programs, use --json or -o csv; DMT_OUTPUT has no effect.
 
 The log clock jumps from the time of the backup to the present. Data that is then past
 its retention expires a day later, or after "dmt clock accept". Use "dmt retention set"
 to keep it longer.
 
-Tokens return to their state in the backup, so a token revoked since then is valid
-again. Restore lists the valid tokens.
+With --force, the cluster keeps the tokens of the replaced member, so revoked ones stay
+revoked and newer ones work. If DIR is empty or unreadable, nothing can tell of such
+changes: the tokens are then those of the backup, and restore lists them.
 
 A running cluster cannot be restored in place. Stop all members, restore one with
 --force, and let the others rejoin with empty directories. The old directories have the
@@ -86,6 +87,7 @@ latest accepts values, and all raise that alarm.`,
 			if err := cli.RequireFlag(cmd, "dir"); err != nil {
 				return err
 			}
+			a.stdin = a.stdin || args[0] == "-"
 			switch {
 			case !a.stdin:
 				a.file = args[0]
@@ -124,10 +126,6 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	if r.Again {
 		cli.Notef(s.Err, "an earlier restore into %s was interrupted; started over", a.dir)
 	}
-	if r.LogIgnored {
-		cli.Notef(s.Err, "warning: %s is a member's state file, and its log may hold later writes; "+
-			"only --accept-damage restores those too", a.file)
-	}
 	if r.LogEntries > 0 {
 		cli.Notef(s.Err, "applied %s later entries of the member's log; the last ones may never have been acknowledged, "+
 			"and other members may have more", cli.WithThousands(r.LogEntries))
@@ -135,7 +133,11 @@ func runRestore(ctx context.Context, s cli.Streams, a *restoreArgs) error {
 	if r.LogErr != nil {
 		cli.Notef(s.Err, "warning: read the member's log: %v", r.LogErr)
 	}
-	cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
+	if r.TokensAreCurrent {
+		cli.Notef(s.Err, "%s", currentTokensNote(r.Tokens, time.Now()))
+	} else {
+		cli.Notef(s.Err, "%s", validTokensWarning(r.Tokens, "the backup", time.Now()))
+	}
 	return writeRestored(s, a, &r)
 }
 
@@ -243,14 +245,32 @@ next:
 	return err
 }
 
-// validTokensWarning returns a warning that lists the valid tokens after a restore or recovery.
-// Both operations return the cluster to an earlier state, and so may revive revoked tokens.
-// restorePoint is a phrase that describes the time of that state.
-func validTokensWarning(list []storage.Token, restorePoint string, now time.Time) string {
-	const reset = `"dmt token reset --dir DIR" creates an admin token`
+const tokenResetAdvice = `"dmt token reset --dir DIR" creates an admin token`
+
+// currentTokensNote describes the tokens after a restore that has taken them from the replaced member.
+func currentTokensNote(list []storage.Token, now time.Time) string {
 	if len(list) == 0 {
-		return fmt.Sprintf("warning: this cluster has no tokens and requires none, even if some were created after %s; %s", restorePoint, reset)
+		return "this cluster has no tokens and requires none, like the replaced member; " + tokenResetAdvice
 	}
+	names := cmp.Or(formatValidTokens(list, now), "none; "+tokenResetAdvice)
+	return "the replaced member's changes of tokens were kept; valid now: " + names
+}
+
+// validTokensWarning lists the valid tokens after a restore or recovery that had no record of later
+// revocations. restorePoint is a phrase that describes the time of its state.
+func validTokensWarning(list []storage.Token, restorePoint string, now time.Time) string {
+	names := formatValidTokens(list, now)
+	switch {
+	case len(list) == 0:
+		return fmt.Sprintf("warning: this cluster has no tokens and requires none, even if some were created after %s; %s", restorePoint, tokenResetAdvice)
+	case names == "":
+		return fmt.Sprintf("warning: all tokens have expired, and those created after %s are gone; %s", restorePoint, tokenResetAdvice)
+	}
+	return fmt.Sprintf("warning: these tokens are valid, even if they were revoked or rotated after %s: %s\n"+
+		"Revoke or rotate such tokens again. Newer tokens and secrets are gone; %s.", restorePoint, names, tokenResetAdvice)
+}
+
+func formatValidTokens(list []storage.Token, now time.Time) string {
 	valid := func(expiresMs int64) bool { return expiresMs == 0 || now.UnixMilli() < expiresMs }
 	var names []string
 	for _, t := range list {
@@ -258,9 +278,5 @@ func validTokensWarning(list []storage.Token, restorePoint string, now time.Time
 			names = append(names, fmt.Sprintf("%s (%s)", t.Name, t.Role))
 		}
 	}
-	if len(names) == 0 {
-		return fmt.Sprintf("warning: all tokens have expired, and those created after %s are gone; %s", restorePoint, reset)
-	}
-	return fmt.Sprintf("warning: these tokens are valid, even if they were revoked or rotated after %s: %s\n"+
-		"Revoke or rotate such tokens again. Newer tokens and secrets are gone; %s.", restorePoint, strings.Join(names, ", "), reset)
+	return strings.Join(names, ", ")
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"os"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -103,7 +104,9 @@ func (a *serverFlags) options(stderr io.Writer) (server.Options, error) {
 
 // run adds the audit log and the memory limits to o, and calls serve, which starts a server and runs it until ctx ends.
 func (a *serverFlags) run(ctx context.Context, o server.Options, serve func(server.Options) error) error {
-	if a.auditLog != "" {
+	if a.auditLog == "-" {
+		o.Audit = slog.New(slog.NewJSONHandler(os.Stdout, nil))
+	} else if a.auditLog != "" {
 		log, err := member.OpenAuditLog(a.auditLog)
 		if err != nil {
 			return flagerr.Errorf("audit-log", "%w", err)

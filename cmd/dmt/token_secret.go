@@ -41,7 +41,7 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func(ex
 		return err
 	}
 	var file *os.File
-	if o.savePath != "" {
+	if o.savePath != "" && o.savePath != "-" {
 		if file, err = os.OpenFile(o.savePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
 			return cli.Failure{Err: flagerr.Errorf("save", "%w", err)}
 		}
@@ -60,6 +60,9 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func(ex
 	if file != nil {
 		_, writeErr := fmt.Fprintln(file, secret)
 		err = errors.Join(err, writeErr, fileops.Sync(file), file.Close(), fileops.SyncDirIfSupported(filepath.Dir(o.savePath)))
+	}
+	if o.secretFile == "-" {
+		return err // the caller has the secret, which must not end up in a log of stdout
 	}
 	err = errors.Join(err, o.show(s, name, secret))
 	if err == nil {
@@ -87,7 +90,12 @@ func (o *secretOutput) readSecretFile() (string, error) {
 }
 
 // path returns the name of the file that holds the secret, or "".
-func (o *secretOutput) path() string { return cmp.Or(o.savePath, o.secretFile) }
+func (o *secretOutput) path() string {
+	if path := cmp.Or(o.savePath, o.secretFile); path != "-" {
+		return path
+	}
+	return ""
+}
 
 // show prints the secret. If that is in a file, it prints the file name instead, but only for JSON and CSV
 // output.

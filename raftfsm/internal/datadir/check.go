@@ -31,8 +31,10 @@ type Report struct {
 	lastTerm              uint64 // term of the last log entry
 	termOfLastIntactEntry uint64 // term of the last entry before the first corrupt entry
 
-	// token changes from the log entries that the state file lacks; ends at the first corrupt entry
+	// token changes from the log entries that the state file lacks
 	tokenChanges []storage.Token
+	// the encoded commands of those changes that follow a corrupt entry
+	tokenCommandsAfterDamage [][]byte
 }
 
 // CorruptEntry is a log entry that cannot be decoded.
@@ -136,8 +138,11 @@ func checkLogEntries(ctx context.Context, store raftlog.Reader, r *Report, progr
 				r.addCorruptEntry(index, err.Error())
 				continue
 			}
-			if e.Kind == storage.KindToken && index > r.File.State.Index && len(r.LogDamaged) == 0 && !r.logDivergedFromState {
+			if e.Kind == storage.KindToken && index > r.File.State.Index && !r.logDivergedFromState {
 				r.tokenChanges = append(r.tokenChanges, *e.Token)
+				if len(r.LogDamaged) > 0 {
+					r.tokenCommandsAfterDamage = append(r.tokenCommandsAfterDamage, entry.Data)
+				}
 			}
 			if e.Kind == storage.KindInit && r.clusterID == "" {
 				r.clusterID = e.Cluster.ID

@@ -4,10 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -66,9 +64,11 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	if report.Damaged() > 0 && !o.AcceptDamage {
 		return r, fmt.Errorf("%w: %d records or log entries are corrupt; the first is %s", ErrDamaged, report.Damaged(), report.firstProblem())
 	}
-	if r.Tokens, err = readTokens(StatePath(dir), report.tokenChanges); err != nil {
+	_, stored, err := storage.ReadState(StatePath(dir))
+	if err != nil {
 		return r, fmt.Errorf("raftfsm: recover: %w", err)
 	}
+	r.Tokens = withTokenChanges(stored, report.tokenChanges)
 	if o.DryRun || r.Alone && r.Dropped == 0 {
 		return r, nil
 	}
@@ -84,7 +84,8 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 		former = roster.Decode(report.File.State.Configuration) // an interrupted recovery may have replaced that of the log
 	}
 
-	if err := appendConfiguration(GroupDir(dir), &r, ident); err != nil {
+	// Dropping a token's entry with the rest of a corrupt log could revive the token, or open the cluster.
+	if err := appendConfiguration(GroupDir(dir), &r, ident, report.tokenCommandsAfterDamage...); err != nil {
 		return r, err
 	}
 	// A crash before this save is safe. The log then has the new UUID, but member.json has the old
@@ -148,9 +149,9 @@ func (r *Report) firstProblem() string {
 	return r.LogDamaged[0].Error()
 }
 
-// appendConfiguration truncates the log after r.LogLast and appends a configuration in which
-// member, at r.Address, is the only voter.
-func appendConfiguration(group string, r *Recovery, member Identity) error {
+// appendConfiguration truncates the log after r.LogLast and appends the commands, and a configuration in
+// which member, at r.Address, is the only voter.
+func appendConfiguration(group string, r *Recovery, member Identity, commands ...[]byte) error {
 	// The lock keeps the member from starting meanwhile. storage.Open is avoided, because it would
 	// migrate the file.
 	release, err := storage.Hold(filepath.Join(group, "state.db"))
@@ -183,33 +184,20 @@ func appendConfiguration(group string, r *Recovery, member Identity) error {
 		}
 		voter := raft.Server{Suffrage: raft.Voter, ID: member.ServerID(), Address: raft.ServerAddress(r.Address)}
 		conf := raft.Configuration{Servers: []raft.Server{voter}}
-		return store.StoreLogs([]*raft.Log{{
-			Index: r.LogLast + 1, Term: r.LogTerm, Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf),
-		}})
+		var entries []*raft.Log
+		for _, data := range commands {
+			entries = append(entries, &raft.Log{Type: raft.LogCommand, Data: data})
+		}
+		entries = append(entries, &raft.Log{Type: raft.LogConfiguration, Data: raft.EncodeConfiguration(conf)})
+		for i, e := range entries {
+			e.Index, e.Term = r.LogLast+1+uint64(i), r.LogTerm
+		}
+		return store.StoreLogs(entries)
 	}()
 	if err := errors.Join(err, store.Close(), release()); err != nil {
 		return fmt.Errorf("raftfsm: recover: write to the log: %w", err)
 	}
 	return nil
-}
-
-// readTokens reads the tokens from the state file at path, which must not be open. It applies the
-// given changes to them, and sorts the result by name. A change that has no secrets revokes its
-// token.
-func readTokens(path string, changes []storage.Token) ([]storage.Token, error) {
-	_, stored, err := storage.ReadState(path)
-	if err != nil {
-		return nil, err
-	}
-	byName := make(map[string]storage.Token)
-	for _, t := range slices.Concat(stored, changes) {
-		byName[t.Name] = t
-		if len(t.Secrets) == 0 {
-			delete(byName, t.Name)
-		}
-	}
-	list := slices.SortedFunc(maps.Values(byName), func(a, b storage.Token) int { return strings.Compare(a.Name, b.Name) })
-	return list, nil
 }
 
 // Recover and Restore may discard acknowledged writes, but keep the cluster ID, which clients and

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -19,7 +20,7 @@ import (
 )
 
 // A member's state file, unlike a backup, lacks the writes since its last flush. They are in the log
-// beside it, from which a restore with AcceptDamage applies them. Like a recovery, it keeps uncommitted
+// beside it, from which a restore applies them. Like a recovery, it keeps uncommitted
 // entries too, because the stored commit index lags behind the acknowledgements.
 
 // memberDirOf returns the data directory whose state file is at path, or "" for any other file.
@@ -40,8 +41,8 @@ type logReplay struct {
 	lacksCheckpoints, lacksProducers bool
 }
 
-// replayLog applies the source member's log to the state file at path. A corrupt or missing log is a
-// loss, and not an error.
+// replayLog applies the source member's log to the state file at path. With AcceptDamage, a corrupt or
+// missing log is a loss, and not an error.
 func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 	db, err := openStagedFile(path)
 	if err != nil {
@@ -56,6 +57,10 @@ func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 	r.LogErr = replay.applyLogOf(ctx, r.sourceDir)
 	if errors.Is(r.LogErr, storage.ErrLocked) || fileops.IsSystemError(r.LogErr) {
 		return errors.Join(r.LogErr, db.Close())
+	}
+	if r.LogErr != nil && !r.o.AcceptDamage {
+		err := fmt.Errorf("%s is a member's state file, but the log with its latest writes cannot be read: %w%.0w", r.backupPath, r.LogErr, ErrDamaged)
+		return errors.Join(err, db.Close())
 	}
 	err = errors.Join(ctx.Err(), db.Flush(ctx))
 	end, _ := db.FlushedState()

@@ -1,0 +1,63 @@
+package datadir
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+// The backup is at index 100 and at the time 1000. A token is printed with the first bytes of its secrets.
+func TestChooseTokens_RevivesNoneAndOpensNothing(t *testing.T) {
+	token := func(name string, createdMs int64, secrets ...byte) storage.Token {
+		token := storage.Token{Name: name, CreatedMs: createdMs}
+		for _, b := range secrets {
+			token.Secrets = append(token.Secrets, storage.Secret{Hash: [32]byte{b}})
+		}
+		return token
+	}
+	member := func(index uint64, clockMs int64, tokens ...storage.Token) *memberTokens {
+		return &memberTokens{clusterID: "ours", flushed: &tokenState{tokens, index, clockMs}}
+	}
+	logging := func(m *memberTokens, index uint64, change storage.Token) *memberTokens {
+		m.last = storage.Entry{Index: index, Token: &change}
+		m.changes = append(m.changes, m.last)
+		return m
+	}
+	f := func(name string, backup []storage.Token, replaced *memberTokens, want string) {
+		t.Helper()
+		tokens, _ := chooseTokens(tokenState{backup, 100, 1000}, "ours", replaced)
+		var got []string
+		for _, token := range tokens {
+			got = append(got, fmt.Sprint(token.Name, token.Secrets[len(token.Secrets)-1].Hash[0]))
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("%s: tokens %q, want %q", name, got, want)
+		}
+	}
+
+	admin, ci := token("admin", 10, 1), token("ci", 20, 1)
+	both := []storage.Token{admin, ci}
+	f("empty directory", both, &memberTokens{}, "admin1 ci1")
+	f("revoked", both, member(200, 2000, admin), "admin1")
+	f("revoked in the log", both, logging(member(90, 900, admin, ci), 101, token("ci", 0)), "admin1")
+	f("rotated and created", both, member(200, 2000, token("admin", 10, 1, 2), ci, token("new", 1500, 1)), "admin2 ci1 new1")
+	f("secured later", nil, member(200, 2000, token("admin", 1500, 1)), "admin1")
+	f("opened later", both, member(200, 2000), "")
+	f("unreadable state file", both, logging(&memberTokens{clusterID: "ours"}, 101, token("ci", 0)), "admin1")
+
+	f("a lagging member has missed a revocation", both[:1], member(50, 500, admin, ci), "admin1")
+	f("a lagging member has missed a creation", both, member(5, 15, admin), "admin1 ci1")
+	f("a lagging member has missed a rotation", []storage.Token{token("admin", 10, 1, 2)}, member(50, 500, admin), "admin2")
+	f("restored from an earlier backup", both, member(50, 2000, token("admin", 10, 1, 2), token("new", 1500, 1)), "admin2 new1")
+
+	open := member(200, 2000)
+	open.epoch = newEpoch("")
+	f("restored from an open backup", both, open, "admin1 ci1")
+
+	stranger := member(200, 2000, token("other", 1500, 1))
+	stranger.clusterID = "theirs"
+	f("another cluster", both, stranger, "admin1 ci1")
+	f("another cluster, and an open backup", nil, stranger, "other1")
+}
