@@ -3,7 +3,6 @@ package integration
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"regexp"
 	"strings"
 	"testing"
@@ -11,7 +10,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -99,34 +97,27 @@ func TestClient_WarnsOfIgnoredQueryFields(t *testing.T) {
 			}
 		}
 		f(window.Query{}, "", "")
-		f(window.Query{Quarantined: true}, "Query.Quarantined", "Query.Quarantined")
 		f(window.Query{Method: window.NearestRank, Align: window.Strict}, "Query.Method", "Query.Method Query.Align")
 	})
 }
 
-func TestClient_SketchesLogsThatItIgnoresQuarantined(t *testing.T) {
+func TestClient_RejectsQuarantinedWhereItCannotReadThem(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		var log strings.Builder
-		options := client.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}
-		c := startCluster(t, 1, clustertest.Options{Client: options}).Client()
-		if _, err := c.AddValues(t.Context(), "latency", "n", []int64{1}, nil, ""); err != nil {
-			t.Fatal(err)
+		c := startCluster(t, 1).Client()
+		q := window.Query{Metric: "latency", Quarantined: true}
+
+		errs := make(map[string]error)
+		_, errs["Outliers"] = c.Outliers(t.Context(), window.OutliersQuery{Query: q})
+		_, errs["Explain"] = c.Explain(t.Context(), window.ExplainQuery{Query: q, BaseNodes: []string{"n"}})
+		errs["Sketches"] = nil
+		for _, err := range c.Sketches(t.Context(), q) {
+			errs["Sketches"] = err
 		}
 
-		for _, quarantined := range []bool{false, true} {
-			exported := 0
-			for part, err := range c.Sketches(t.Context(), window.Query{Metric: "latency", Quarantined: quarantined}) {
-				if err != nil {
-					t.Fatal(err)
-				}
-				exported += len(part)
-			}
-
-			synctest.Wait()
-			if warned := strings.Contains(log.String(), "Query.Quarantined is ignored"); exported != 1 || warned != quarantined {
-				t.Errorf("Sketches with Quarantined %t = %d sketches and the log %q, want 1 sketch and a warning only if it is set",
-					quarantined, exported, log.String())
+		for call, err := range errs {
+			if e, ok := errors.AsType[*client.RefusedError](err); !ok || e.Field != "quarantined" {
+				t.Errorf("%s = %v, want a refusal of the field quarantined", call, err)
 			}
 		}
 	})
