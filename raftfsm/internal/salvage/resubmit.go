@@ -72,8 +72,27 @@ type HandInOptions struct {
 	Progress func(batches uint64)
 }
 
-// HandIn resubmits the batches that Compare has found missing.
+// HandIn resubmits the batches that Compare has found missing, and compares again.
 func (s *Salvage) HandIn(ctx context.Context, c Cluster, o HandInOptions) (HandedIn, error) {
+	done, err := s.resubmitMissing(ctx, c, o)
+	if err == nil {
+		err = s.Compare(ctx, c)
+	}
+	if err != nil || s.Missing == 0 || len(done.Refused) > 0 {
+		return done, err
+	}
+
+	// A client has resent its last batches under derived IDs, while their numbers were above the
+	// window. These are within it now, and only need to be settled (rule 2).
+	settled, err := s.resubmitMissing(ctx, c, HandInOptions{Keep: o.Keep})
+	done.Refused = settled.Refused
+	if err != nil {
+		return done, err
+	}
+	return done, s.Compare(ctx, c)
+}
+
+func (s *Salvage) resubmitMissing(ctx context.Context, c Cluster, o HandInOptions) (HandedIn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	h := &resubmitter{salvage: s, cluster: c, o: o, rejectedValues: rejectedValuesFile{path: o.Keep}}

@@ -329,8 +329,8 @@ func (w *salvageWorld) run(t *testing.T) {
 			w.send(c, 0)
 		}
 	}
-	w.salvage() // resolves the numbers of batches that clients sent under derived producer IDs
 	left := w.salvage()
+	remains := w.remains(w)
 	got, missing := countsByNode(t, w.now.db), uint64(0)
 	for i := range w.batches {
 		node := fmt.Sprint("b", i+1)
@@ -343,6 +343,9 @@ func (w *salvageWorld) run(t *testing.T) {
 	}
 	if missing != left.Merged || left.Missing > 0 {
 		t.Errorf("%d batches are missing, the salvage reports %d, and %d in the log", missing, left.Merged, left.Missing)
+	}
+	if (remains == "") != (missing == 0) {
+		t.Errorf("%d batches are missing, and the proof finds %q", missing, remains)
 	}
 }
 
