@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -87,7 +88,7 @@ latest accepts values, and all raise that alarm.`,
 			if err := cli.RequireFlag(cmd, "dir"); err != nil {
 				return err
 			}
-			a.stdin = a.stdin || args[0] == "-"
+			a.stdin = a.stdin || args[0] == fileops.Stream
 			switch {
 			case !a.stdin:
 				a.file = args[0]

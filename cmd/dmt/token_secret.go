@@ -41,7 +41,7 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func(ex
 		return err
 	}
 	var file *os.File
-	if o.savePath != "" && o.savePath != "-" {
+	if o.savePath != "" && o.savePath != fileops.Stream {
 		if file, err = os.OpenFile(o.savePath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600); err != nil {
 			return cli.Failure{Err: flagerr.Errorf("save", "%w", err)}
 		}
@@ -61,7 +61,7 @@ func (o *secretOutput) createAndWrite(s cli.Streams, name string, create func(ex
 		_, writeErr := fmt.Fprintln(file, secret)
 		err = errors.Join(err, writeErr, fileops.Sync(file), file.Close(), fileops.SyncDirIfSupported(filepath.Dir(o.savePath)))
 	}
-	if o.secretFile == "-" {
+	if o.secretFile == fileops.Stream {
 		return err // the caller has the secret, which must not end up in a log of stdout
 	}
 	err = errors.Join(err, o.show(s, name, secret))
@@ -91,7 +91,7 @@ func (o *secretOutput) readSecretFile() (string, error) {
 
 // path returns the name of the file that holds the secret, or "".
 func (o *secretOutput) path() string {
-	if path := cmp.Or(o.savePath, o.secretFile); path != "-" {
+	if path := cmp.Or(o.savePath, o.secretFile); path != fileops.Stream {
 		return path
 	}
 	return ""

@@ -43,7 +43,7 @@ pages, before the first record, that limit is at least 30 minutes.
 A member that differs may have the only copy of some values. Stop it, and run "dmt
 salvage DIR" first. If the majority is intact, then run "dmt remove ID", and restart the
 member with an empty directory and --join. It copies all data from the others. Keep the
-old directory if the salvage failed, or listed anything that it cannot restore.
+old directory unless the salvage exits with 0.
 
 With --dir, verify checks the directory of a stopped member instead: every page, record
 and log entry, and the consistency checks that "dmt serve" runs at startup.
