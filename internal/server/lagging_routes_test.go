@@ -83,6 +83,10 @@ var readProbes = map[string][]readProbe{
 		{freshOrError, `{"selector": "lat{*}", "read": "$READ"}`, "fresh-route"},
 	},
 
+	dmtv1connect.TrackerCompareLoadProcedure: {
+		{freshOrError, `{"name": "lat", "from": 1, "to": 4000000000, "nodes": ["fresh-node"]}`, "fresh-node"},
+	},
+
 	dmtv1connect.TrackerRetentionProcedure: {{leaderOnly, `{}`, `"6h"`}},
 
 	dmtv1connect.TrackerTokensProcedure:        {{leaderOnly, `{}`, "fresh-token"}},

@@ -57,6 +57,7 @@ type Client interface {
 	// ErrNoData, which users may compare with ==. Call it while no request runs.
 	IncludeHints()
 
+	CompareLoad(context.Context, *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error)
 	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
 	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
 

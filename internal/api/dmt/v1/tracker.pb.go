@@ -6230,6 +6230,273 @@ func (x *BucketSketch) GetSketch() []byte {
 	return nil
 }
 
+// CompareLoadRequest concerns all label sets of a name, including their quarantined values.
+type CompareLoadRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The span in Unix seconds, which is widened to whole buckets.
+	From int64 `protobuf:"zigzag64,2,opt,name=from,proto3" json:"from,omitempty"`
+	To   int64 `protobuf:"zigzag64,3,opt,name=to,proto3" json:"to,omitempty"`
+	// Without nodes, the response has only may_have_values.
+	Nodes []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// The values of these nodes that are about to be ingested. The metric is ignored.
+	Added []*BucketSketch `protobuf:"bytes,5,rep,name=added,proto3" json:"added,omitempty"`
+	// Stored values that are certainly other ones, and are left out of the comparison.
+	Known []*BucketSketch `protobuf:"bytes,6,rep,name=known,proto3" json:"known,omitempty"`
+	// The metrics of the added values, each hashed like a series of PlanImportRequest with an empty node.
+	// They are also compared alone, because the other label sets can hide a repeat.
+	MetricHashes  []uint64 `protobuf:"fixed64,7,rep,packed,name=metric_hashes,json=metricHashes,proto3" json:"metric_hashes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CompareLoadRequest) Reset() {
+	*x = CompareLoadRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompareLoadRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompareLoadRequest) ProtoMessage() {}
+
+func (x *CompareLoadRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompareLoadRequest.ProtoReflect.Descriptor instead.
+func (*CompareLoadRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+}
+
+func (x *CompareLoadRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CompareLoadRequest) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *CompareLoadRequest) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *CompareLoadRequest) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *CompareLoadRequest) GetAdded() []*BucketSketch {
+	if x != nil {
+		return x.Added
+	}
+	return nil
+}
+
+func (x *CompareLoadRequest) GetKnown() []*BucketSketch {
+	if x != nil {
+		return x.Known
+	}
+	return nil
+}
+
+func (x *CompareLoadRequest) GetMetricHashes() []uint64 {
+	if x != nil {
+		return x.MetricHashes
+	}
+	return nil
+}
+
+type CompareLoadResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// False if the name has no values in the span, on any node. Set only for a request without nodes.
+	MayHaveValues bool `protobuf:"varint,1,opt,name=may_have_values,json=mayHaveValues,proto3" json:"may_have_values,omitempty"`
+	// The time from the first to the last stored bucket of each node that has any. A gateway may list
+	// a node several times.
+	Stored []*NodeSpan `protobuf:"bytes,2,rep,name=stored,proto3" json:"stored,omitempty"`
+	// The number of buckets with added and stored values. Among them, the number in which neither side
+	// contains the other, and the number in which both are alike.
+	Shared     uint64 `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
+	Mismatched uint64 `protobuf:"varint,4,opt,name=mismatched,proto3" json:"mismatched,omitempty"`
+	Copies     uint64 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
+	// The evidence for a repeat, as the binary logarithm of a likelihood ratio, and where it is strongest.
+	Bits uint32    `protobuf:"varint,6,opt,name=bits,proto3" json:"bits,omitempty"`
+	Run  *NodeSpan `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
+	// Where buckets are alike.
+	Equal         *NodeSpan `protobuf:"bytes,8,opt,name=equal,proto3" json:"equal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CompareLoadResponse) Reset() {
+	*x = CompareLoadResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CompareLoadResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CompareLoadResponse) ProtoMessage() {}
+
+func (x *CompareLoadResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CompareLoadResponse.ProtoReflect.Descriptor instead.
+func (*CompareLoadResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+}
+
+func (x *CompareLoadResponse) GetMayHaveValues() bool {
+	if x != nil {
+		return x.MayHaveValues
+	}
+	return false
+}
+
+func (x *CompareLoadResponse) GetStored() []*NodeSpan {
+	if x != nil {
+		return x.Stored
+	}
+	return nil
+}
+
+func (x *CompareLoadResponse) GetShared() uint64 {
+	if x != nil {
+		return x.Shared
+	}
+	return 0
+}
+
+func (x *CompareLoadResponse) GetMismatched() uint64 {
+	if x != nil {
+		return x.Mismatched
+	}
+	return 0
+}
+
+func (x *CompareLoadResponse) GetCopies() uint64 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
+func (x *CompareLoadResponse) GetBits() uint32 {
+	if x != nil {
+		return x.Bits
+	}
+	return 0
+}
+
+func (x *CompareLoadResponse) GetRun() *NodeSpan {
+	if x != nil {
+		return x.Run
+	}
+	return nil
+}
+
+func (x *CompareLoadResponse) GetEqual() *NodeSpan {
+	if x != nil {
+		return x.Equal
+	}
+	return nil
+}
+
+// NodeSpan is a span on one node, in Unix seconds.
+type NodeSpan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	From          int64                  `protobuf:"zigzag64,2,opt,name=from,proto3" json:"from,omitempty"`
+	To            int64                  `protobuf:"zigzag64,3,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeSpan) Reset() {
+	*x = NodeSpan{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeSpan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeSpan) ProtoMessage() {}
+
+func (x *NodeSpan) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeSpan.ProtoReflect.Descriptor instead.
+func (*NodeSpan) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+}
+
+func (x *NodeSpan) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeSpan) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *NodeSpan) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
 // DeleteRequest selects the values to delete. Without any time field, it covers all time. Without
 // nodes and times it deletes the whole metric, which must be confirmed with whole_metric.
 type DeleteRequest struct {
@@ -6260,7 +6527,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6272,7 +6539,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6285,7 +6552,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -6380,7 +6647,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6392,7 +6659,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6405,7 +6672,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -6490,7 +6757,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6502,7 +6769,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6515,7 +6782,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -6565,7 +6832,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6577,7 +6844,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6590,7 +6857,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -6691,7 +6958,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6703,7 +6970,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6716,7 +6983,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -6800,7 +7067,7 @@ type PlanRemovalRequest struct {
 
 func (x *PlanRemovalRequest) Reset() {
 	*x = PlanRemovalRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6812,7 +7079,7 @@ func (x *PlanRemovalRequest) String() string {
 func (*PlanRemovalRequest) ProtoMessage() {}
 
 func (x *PlanRemovalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6825,7 +7092,7 @@ func (x *PlanRemovalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRemovalRequest.ProtoReflect.Descriptor instead.
 func (*PlanRemovalRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *PlanRemovalRequest) GetRequest() *QuarantineRequest {
@@ -6856,7 +7123,7 @@ type PlanRemovalResponse struct {
 
 func (x *PlanRemovalResponse) Reset() {
 	*x = PlanRemovalResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6868,7 +7135,7 @@ func (x *PlanRemovalResponse) String() string {
 func (*PlanRemovalResponse) ProtoMessage() {}
 
 func (x *PlanRemovalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6881,7 +7148,7 @@ func (x *PlanRemovalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRemovalResponse.ProtoReflect.Descriptor instead.
 func (*PlanRemovalResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *PlanRemovalResponse) GetFrom() *timestamppb.Timestamp {
@@ -6918,7 +7185,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6930,7 +7197,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6943,7 +7210,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -6980,7 +7247,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7259,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7272,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -7054,7 +7321,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7066,7 +7333,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7079,7 +7346,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -7191,7 +7458,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7203,7 +7470,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7216,7 +7483,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -7375,7 +7642,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7387,7 +7654,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7400,7 +7667,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -7585,7 +7852,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7597,7 +7864,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7610,7 +7877,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Outlier) GetNode() string {
@@ -7679,7 +7946,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7691,7 +7958,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7704,7 +7971,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -7776,7 +8043,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7788,7 +8055,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7801,7 +8068,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -7986,7 +8253,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7998,7 +8265,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8011,7 +8278,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -8170,7 +8437,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8182,7 +8449,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8195,7 +8462,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -8270,7 +8537,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8282,7 +8549,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8295,7 +8562,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -8374,7 +8641,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8386,7 +8653,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8399,7 +8666,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -8469,7 +8736,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8481,7 +8748,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8494,7 +8761,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -8522,7 +8789,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8534,7 +8801,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8547,7 +8814,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -8577,7 +8844,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8589,7 +8856,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8602,7 +8869,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -8637,7 +8904,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8649,7 +8916,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8662,7 +8929,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -8743,7 +9010,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8755,7 +9022,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8768,7 +9035,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -9005,7 +9272,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9017,7 +9284,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9030,7 +9297,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -9060,7 +9327,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9072,7 +9339,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9085,7 +9352,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -9138,7 +9405,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9150,7 +9417,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9163,7 +9430,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 type SharedSeriesResponse struct {
@@ -9180,7 +9447,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9192,7 +9459,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9205,7 +9472,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -9241,7 +9508,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9253,7 +9520,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9266,7 +9533,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -9303,7 +9570,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9315,7 +9582,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9328,7 +9595,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9363,7 +9630,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9375,7 +9642,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9388,7 +9655,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -9417,7 +9684,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9429,7 +9696,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9442,7 +9709,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -9472,7 +9739,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9484,7 +9751,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9497,7 +9764,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Limit) GetName() string {
@@ -9533,7 +9800,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9545,7 +9812,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9558,7 +9825,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Tier) GetWidth() string {
@@ -9603,7 +9870,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9615,7 +9882,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9628,7 +9895,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Member) GetId() string {
@@ -9723,7 +9990,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9735,7 +10002,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9748,7 +10015,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -9820,7 +10087,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9832,7 +10099,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9845,7 +10112,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -9885,7 +10152,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9897,7 +10164,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9910,7 +10177,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -9928,7 +10195,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9940,7 +10207,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9953,7 +10220,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 type TransferRequest struct {
@@ -9966,7 +10233,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9978,7 +10245,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9991,7 +10258,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -10010,7 +10277,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10022,7 +10289,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10035,7 +10302,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -10053,7 +10320,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10065,7 +10332,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10078,7 +10345,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 type TokensResponse struct {
@@ -10091,7 +10358,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10103,7 +10370,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10116,7 +10383,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -10149,7 +10416,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10161,7 +10428,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10174,7 +10441,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *Token) GetName() string {
@@ -10242,7 +10509,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10254,7 +10521,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10267,7 +10534,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -10309,7 +10576,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10321,7 +10588,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10334,7 +10601,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -10359,7 +10626,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10371,7 +10638,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10384,7 +10651,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 type PeerExportRequest struct {
@@ -10406,7 +10673,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10418,7 +10685,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10431,7 +10698,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -10489,7 +10756,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10501,7 +10768,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10514,7 +10781,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -10545,7 +10812,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10557,7 +10824,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10570,7 +10837,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -10611,7 +10878,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10623,7 +10890,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10636,7 +10903,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -10661,7 +10928,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10673,7 +10940,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10686,7 +10953,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 type RetentionRequest struct {
@@ -10700,7 +10967,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10712,7 +10979,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10725,7 +10992,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -10745,7 +11012,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10757,7 +11024,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10770,7 +11037,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -10790,7 +11057,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10802,7 +11069,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10815,7 +11082,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -10839,7 +11106,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10851,7 +11118,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10864,7 +11131,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -10891,7 +11158,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10903,7 +11170,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10916,7 +11183,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -10935,7 +11202,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10947,7 +11214,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10960,7 +11227,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -10984,7 +11251,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10996,7 +11263,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11009,7 +11276,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -11050,7 +11317,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11062,7 +11329,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11075,7 +11342,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *NameRetention) GetName() string {
@@ -11134,7 +11401,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11146,7 +11413,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11159,7 +11426,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -11233,7 +11500,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11245,7 +11512,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11258,7 +11525,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 type ClockResponse struct {
@@ -11280,7 +11547,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11292,7 +11559,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11305,7 +11572,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11351,7 +11618,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11363,7 +11630,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11376,7 +11643,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 type SetClockRequest struct {
@@ -11389,7 +11656,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11401,7 +11668,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11414,7 +11681,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -11432,7 +11699,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11444,7 +11711,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11457,7 +11724,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 type VerifyResponse struct {
@@ -11472,7 +11739,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11484,7 +11751,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11497,7 +11764,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -11523,7 +11790,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11535,7 +11802,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11548,7 +11815,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -11573,7 +11840,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11585,7 +11852,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11598,7 +11865,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -11661,7 +11928,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11673,7 +11940,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11686,7 +11953,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -11799,7 +12066,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11811,7 +12078,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11824,7 +12091,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -11859,7 +12126,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11871,7 +12138,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11884,7 +12151,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -11917,7 +12184,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11929,7 +12196,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11942,7 +12209,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -12011,7 +12278,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12023,7 +12290,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12036,7 +12303,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -12059,7 +12326,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12071,7 +12338,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12084,7 +12351,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -12125,7 +12392,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12137,7 +12404,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12150,7 +12417,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *BackupHead) GetId() string {
@@ -12198,7 +12465,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12210,7 +12477,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12223,7 +12490,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -12245,7 +12512,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12257,7 +12524,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12270,7 +12537,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -12303,7 +12570,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12315,7 +12582,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12328,7 +12595,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -12382,7 +12649,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12394,7 +12661,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12407,7 +12674,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *NameUsage) GetName() string {
@@ -12499,7 +12766,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12511,7 +12778,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12524,7 +12791,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -12612,7 +12879,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12624,7 +12891,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12637,7 +12904,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -12743,7 +13010,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12755,7 +13022,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12768,7 +13035,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -12891,7 +13158,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12903,7 +13170,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12916,7 +13183,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -12964,7 +13231,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12976,7 +13243,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12989,7 +13256,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -13035,7 +13302,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13047,7 +13314,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13060,7 +13327,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -13192,7 +13459,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13204,7 +13471,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13217,7 +13484,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -13348,7 +13615,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13360,7 +13627,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13373,7 +13640,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -13438,7 +13705,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13450,7 +13717,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13463,7 +13730,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -13502,7 +13769,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13514,7 +13781,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13527,7 +13794,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -13590,7 +13857,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13602,7 +13869,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13615,7 +13882,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -13732,7 +13999,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13744,7 +14011,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13757,7 +14024,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -13781,7 +14048,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13793,7 +14060,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13806,7 +14073,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -13869,7 +14136,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13881,7 +14148,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13894,7 +14161,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -13983,7 +14250,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13995,7 +14262,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14008,7 +14275,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *Hint) GetGiven() string {
@@ -14128,7 +14395,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14140,7 +14407,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14153,7 +14420,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -14189,7 +14456,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14201,7 +14468,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14214,7 +14481,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -14245,7 +14512,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14257,7 +14524,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14270,7 +14537,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14329,7 +14596,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14341,7 +14608,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14354,7 +14621,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -14469,7 +14736,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14481,7 +14748,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14494,7 +14761,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *SendersMember) GetId() string {
@@ -14531,7 +14798,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14543,7 +14810,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14556,7 +14823,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -14590,7 +14857,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14602,7 +14869,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14615,7 +14882,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14665,7 +14932,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14677,7 +14944,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14690,7 +14957,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -14820,7 +15087,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14832,7 +15099,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14845,7 +15112,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -14982,7 +15249,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14994,7 +15261,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15007,7 +15274,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *Disruption) GetName() string {
@@ -15101,7 +15368,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15113,7 +15380,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15126,7 +15393,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -15191,7 +15458,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15203,7 +15470,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15216,7 +15483,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *MetricChange) GetName() string {
@@ -15331,7 +15598,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15343,7 +15610,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15356,7 +15623,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -15964,7 +16231,30 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x17\n" +
 	"\awidth_s\x18\x04 \x01(\rR\x06widthS\x12\x16\n" +
-	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\x8f\x02\n" +
+	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xdf\x01\n" +
+	"\x12CompareLoadRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\x12R\x02to\x12\x14\n" +
+	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12*\n" +
+	"\x05added\x18\x05 \x03(\v2\x14.dmt.v1.BucketSketchR\x05added\x12*\n" +
+	"\x05known\x18\x06 \x03(\v2\x14.dmt.v1.BucketSketchR\x05known\x12#\n" +
+	"\rmetric_hashes\x18\a \x03(\x06R\fmetricHashes\"\x97\x02\n" +
+	"\x13CompareLoadResponse\x12&\n" +
+	"\x0fmay_have_values\x18\x01 \x01(\bR\rmayHaveValues\x12(\n" +
+	"\x06stored\x18\x02 \x03(\v2\x10.dmt.v1.NodeSpanR\x06stored\x12\x16\n" +
+	"\x06shared\x18\x03 \x01(\x04R\x06shared\x12\x1e\n" +
+	"\n" +
+	"mismatched\x18\x04 \x01(\x04R\n" +
+	"mismatched\x12\x16\n" +
+	"\x06copies\x18\x05 \x01(\x04R\x06copies\x12\x12\n" +
+	"\x04bits\x18\x06 \x01(\rR\x04bits\x12\"\n" +
+	"\x03run\x18\a \x01(\v2\x10.dmt.v1.NodeSpanR\x03run\x12&\n" +
+	"\x05equal\x18\b \x01(\v2\x10.dmt.v1.NodeSpanR\x05equal\"B\n" +
+	"\bNodeSpan\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\x12R\x02to\"\x8f\x02\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -16828,7 +17118,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x04R\x05count\x120\n" +
 	"\x06median\x18\x04 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x06median\x12*\n" +
-	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\xe6\x15\n" +
+	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\xae\x16\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -16847,7 +17137,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vPlanRemoval\x12\x1a.dmt.v1.PlanRemovalRequest\x1a\x1b.dmt.v1.PlanRemovalResponse\"\x03\x90\x02\x01\x12K\n" +
 	"\vQuarantines\x12\x1a.dmt.v1.QuarantinesRequest\x1a\x1b.dmt.v1.QuarantinesResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSenders\x12\x16.dmt.v1.SendersRequest\x1a\x17.dmt.v1.SendersResponse\"\x03\x90\x02\x01\x12?\n" +
-	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12L\n" +
+	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12F\n" +
+	"\vCompareLoad\x12\x1a.dmt.v1.CompareLoadRequest\x1a\x1b.dmt.v1.CompareLoadResponse\x12L\n" +
 	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12C\n" +
 	"\n" +
 	"PlanImport\x12\x19.dmt.v1.PlanImportRequest\x1a\x1a.dmt.v1.PlanImportResponse\x127\n" +
@@ -16901,7 +17192,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 190)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 193)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -16978,126 +17269,129 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*SketchesRequest)(nil),         // 72: dmt.v1.SketchesRequest
 	(*SketchesResponse)(nil),        // 73: dmt.v1.SketchesResponse
 	(*BucketSketch)(nil),            // 74: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 75: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 76: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 77: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 78: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 79: dmt.v1.QuarantineResponse
-	(*PlanRemovalRequest)(nil),      // 80: dmt.v1.PlanRemovalRequest
-	(*PlanRemovalResponse)(nil),     // 81: dmt.v1.PlanRemovalResponse
-	(*QuarantinesRequest)(nil),      // 82: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 83: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 84: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 85: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 86: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 87: dmt.v1.Outlier
-	(*Interval)(nil),                // 88: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 89: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 90: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 91: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 92: dmt.v1.Cause
-	(*Mover)(nil),                   // 93: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 94: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 95: dmt.v1.Comparison
-	(*Portion)(nil),                 // 96: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 97: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 98: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 99: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 100: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 101: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 102: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 103: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 104: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 105: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 106: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 107: dmt.v1.Limit
-	(*Tier)(nil),                    // 108: dmt.v1.Tier
-	(*Member)(nil),                  // 109: dmt.v1.Member
-	(*JoinRequest)(nil),             // 110: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 111: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 112: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 113: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 114: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 115: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 116: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 117: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 118: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 119: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 120: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 121: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 122: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 123: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 124: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 125: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 126: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 127: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 128: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 129: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 130: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 131: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 132: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 133: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 134: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 135: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 136: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 137: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 138: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 139: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 140: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 141: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 142: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 143: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 144: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 145: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 146: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 147: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 148: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 149: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 150: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 151: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 152: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 153: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 154: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 155: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 156: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 157: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 158: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 159: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 160: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 161: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 162: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 163: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 164: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 165: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 166: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 167: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 168: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 169: dmt.v1.Hint
-	(*HintCondition)(nil),           // 170: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 171: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 172: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 173: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 174: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 175: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 176: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 177: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 178: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 179: dmt.v1.Disruption
-	(*Requests)(nil),                // 180: dmt.v1.Requests
-	(*MetricChange)(nil),            // 181: dmt.v1.MetricChange
-	(*Period)(nil),                  // 182: dmt.v1.Period
-	nil,                             // 183: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 184: dmt.v1.Cause.LabelsEntry
-	nil,                             // 185: dmt.v1.Cause.AliasesEntry
-	nil,                             // 186: dmt.v1.Mover.LabelsEntry
-	nil,                             // 187: dmt.v1.Mover.AliasesEntry
-	nil,                             // 188: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 189: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 190: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 191: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 192: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 193: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 194: google.protobuf.Struct
+	(*CompareLoadRequest)(nil),      // 75: dmt.v1.CompareLoadRequest
+	(*CompareLoadResponse)(nil),     // 76: dmt.v1.CompareLoadResponse
+	(*NodeSpan)(nil),                // 77: dmt.v1.NodeSpan
+	(*DeleteRequest)(nil),           // 78: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 79: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 80: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 81: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 82: dmt.v1.QuarantineResponse
+	(*PlanRemovalRequest)(nil),      // 83: dmt.v1.PlanRemovalRequest
+	(*PlanRemovalResponse)(nil),     // 84: dmt.v1.PlanRemovalResponse
+	(*QuarantinesRequest)(nil),      // 85: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 86: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 87: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 88: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 89: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 90: dmt.v1.Outlier
+	(*Interval)(nil),                // 91: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 92: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 93: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 94: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 95: dmt.v1.Cause
+	(*Mover)(nil),                   // 96: dmt.v1.Mover
+	(*QuantileChange)(nil),          // 97: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 98: dmt.v1.Comparison
+	(*Portion)(nil),                 // 99: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 100: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 101: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 102: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 103: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 104: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 105: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 106: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 107: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 108: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 109: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 110: dmt.v1.Limit
+	(*Tier)(nil),                    // 111: dmt.v1.Tier
+	(*Member)(nil),                  // 112: dmt.v1.Member
+	(*JoinRequest)(nil),             // 113: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 114: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 115: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 116: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 117: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 118: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 119: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 120: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 121: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 122: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 123: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 124: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 125: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 126: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 127: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 128: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 129: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 130: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 131: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 132: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 133: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 134: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 135: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 136: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 137: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 138: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 139: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 140: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 141: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 142: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 143: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 144: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 145: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 146: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 147: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 148: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 149: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 150: dmt.v1.CompactResponse
+	(*BackupRequest)(nil),           // 151: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 152: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 153: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 154: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 155: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 156: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 157: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 158: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 159: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 160: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 161: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 162: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 163: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 164: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 165: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 166: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 167: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 168: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 169: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 170: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 171: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 172: dmt.v1.Hint
+	(*HintCondition)(nil),           // 173: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 174: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 175: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 176: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 177: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 178: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 179: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 180: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 181: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 182: dmt.v1.Disruption
+	(*Requests)(nil),                // 183: dmt.v1.Requests
+	(*MetricChange)(nil),            // 184: dmt.v1.MetricChange
+	(*Period)(nil),                  // 185: dmt.v1.Period
+	nil,                             // 186: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 187: dmt.v1.Cause.LabelsEntry
+	nil,                             // 188: dmt.v1.Cause.AliasesEntry
+	nil,                             // 189: dmt.v1.Mover.LabelsEntry
+	nil,                             // 190: dmt.v1.Mover.AliasesEntry
+	nil,                             // 191: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 192: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 193: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 194: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 195: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 196: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 197: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -17105,7 +17399,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	168, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	171, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -17129,50 +17423,50 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	29,  // 26: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
 	34,  // 27: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
 	27,  // 28: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	183, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	186, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
 	30,  // 30: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
 	34,  // 31: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
 	28,  // 32: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
 	38,  // 33: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	191, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	191, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	194, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	194, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	194, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	50,  // 38: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	191, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	192, // 42: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
+	194, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	195, // 42: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
 	41,  // 43: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	192, // 44: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 45: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 46: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	169, // 47: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	195, // 44: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 45: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 46: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	172, // 47: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	42,  // 48: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	41,  // 49: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	39,  // 50: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	50,  // 51: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	46,  // 52: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	191, // 53: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	191, // 54: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	194, // 53: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	194, // 54: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	49,  // 55: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	193, // 56: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	193, // 57: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	193, // 58: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	196, // 56: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	196, // 57: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	196, // 58: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
 	48,  // 59: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
 	49,  // 60: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	191, // 61: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	191, // 62: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	191, // 63: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	193, // 64: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	193, // 65: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	194, // 61: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	194, // 62: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	194, // 63: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	196, // 64: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	196, // 65: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	60,  // 66: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	194, // 67: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	197, // 67: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	55,  // 68: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	54,  // 69: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	51,  // 70: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
 	52,  // 71: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	192, // 72: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	195, // 72: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
 	60,  // 73: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
 	60,  // 74: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
 	53,  // 75: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
@@ -17180,311 +17474,318 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	56,  // 77: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	57,  // 78: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	58,  // 79: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	193, // 80: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	193, // 81: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	193, // 82: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	193, // 83: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	193, // 84: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	196, // 80: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	196, // 81: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	196, // 82: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	196, // 83: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	196, // 84: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	59,  // 85: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	59,  // 86: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	193, // 87: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	193, // 88: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	193, // 89: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	193, // 90: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	196, // 87: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	196, // 88: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	196, // 89: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	196, // 90: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	37,  // 91: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	39,  // 92: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	68,  // 93: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	192, // 94: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	169, // 95: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	195, // 94: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	172, // 95: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
 	66,  // 96: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
 	65,  // 97: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
 	67,  // 98: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
 	67,  // 99: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	191, // 100: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	191, // 101: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	194, // 100: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	194, // 101: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	71,  // 102: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	192, // 103: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 104: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 105: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	191, // 106: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	195, // 103: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 104: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 105: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	194, // 106: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	74,  // 107: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	41,  // 108: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	192, // 109: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	169, // 110: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	191, // 111: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	191, // 112: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 113: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	77,  // 114: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 115: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	191, // 116: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	191, // 117: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	191, // 118: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 119: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	77,  // 120: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 121: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	78,  // 122: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	191, // 123: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 124: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	77,  // 125: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
-	84,  // 126: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	192, // 127: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 128: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	191, // 129: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	191, // 130: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	191, // 131: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	191, // 132: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 133: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	191, // 134: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 135: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 136: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	88,  // 137: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	88,  // 138: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	87,  // 139: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 140: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 141: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	192, // 142: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 143: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	192, // 144: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 145: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	192, // 146: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	169, // 147: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 148: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 149: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	88,  // 150: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	193, // 151: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	193, // 152: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	193, // 153: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	193, // 154: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	92,  // 155: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	91,  // 156: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	91,  // 157: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	95,  // 158: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	95,  // 159: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	192, // 160: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 161: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	192, // 162: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	93,  // 163: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	94,  // 164: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	192, // 165: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	169, // 166: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	191, // 167: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	191, // 168: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	191, // 169: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	191, // 170: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 171: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	191, // 172: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	184, // 173: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	185, // 174: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	95,  // 175: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	95,  // 176: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	186, // 177: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	187, // 178: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	95,  // 179: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	95,  // 180: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	96,  // 181: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	96,  // 182: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 183: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	191, // 184: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	108, // 185: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	109, // 186: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	106, // 187: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	107, // 188: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	105, // 189: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	191, // 190: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	104, // 191: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	99,  // 192: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	100, // 193: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	98,  // 194: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	103, // 195: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	191, // 196: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	188, // 197: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	109, // 198: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	118, // 199: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	191, // 200: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	191, // 201: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	191, // 202: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	118, // 203: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	124, // 204: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	135, // 205: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	130, // 206: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	130, // 207: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	130, // 208: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	134, // 209: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	191, // 210: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	191, // 211: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	191, // 212: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	191, // 213: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	191, // 214: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	191, // 215: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	191, // 216: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	191, // 217: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	109, // 218: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	144, // 219: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	145, // 220: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	150, // 221: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	151, // 222: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	191, // 223: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	154, // 224: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	155, // 225: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	191, // 226: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	108, // 227: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 228: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	191, // 229: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	191, // 230: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	193, // 231: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	193, // 232: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	158, // 233: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 234: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 235: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	193, // 236: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	193, // 237: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	163, // 238: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	162, // 239: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	163, // 240: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	162, // 241: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	189, // 242: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	163, // 243: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	105, // 244: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	163, // 245: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	169, // 246: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	170, // 247: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	173, // 248: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	174, // 249: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	192, // 250: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	191, // 251: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	191, // 252: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	173, // 253: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	191, // 254: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	181, // 255: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	191, // 256: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	191, // 257: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	192, // 258: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	192, // 259: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	192, // 260: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	179, // 261: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	192, // 262: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	191, // 263: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	180, // 264: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	180, // 265: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	190, // 266: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	191, // 267: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	191, // 268: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	191, // 269: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	182, // 270: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	182, // 271: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	92,  // 272: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	93,  // 273: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	191, // 274: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	191, // 275: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 276: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 277: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 278: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 279: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 280: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 281: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 282: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 283: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 284: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 285: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 286: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	75,  // 287: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	78,  // 288: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 289: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	80,  // 290: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	82,  // 291: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	171, // 292: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 293: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	19,  // 294: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 295: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 296: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	85,  // 297: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	89,  // 298: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	177, // 299: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	97,  // 300: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	110, // 301: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	112, // 302: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	114, // 303: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	127, // 304: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	128, // 305: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	131, // 306: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	132, // 307: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	136, // 308: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	138, // 309: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	139, // 310: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	116, // 311: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	119, // 312: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	120, // 313: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	140, // 314: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	142, // 315: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	101, // 316: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	152, // 317: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	146, // 318: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	148, // 319: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	160, // 320: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	164, // 321: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	166, // 322: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 323: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	159, // 324: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	122, // 325: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	125, // 326: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	175, // 327: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 328: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 329: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 330: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 331: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 332: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 333: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 334: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 335: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 336: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 337: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	76,  // 338: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	79,  // 339: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 340: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	81,  // 341: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	83,  // 342: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	172, // 343: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 344: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	21,  // 345: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 346: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 347: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	86,  // 348: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	90,  // 349: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	178, // 350: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	98,  // 351: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	111, // 352: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	113, // 353: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	115, // 354: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	129, // 355: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	129, // 356: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	133, // 357: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	133, // 358: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	137, // 359: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	137, // 360: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	137, // 361: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	117, // 362: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	118, // 363: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	121, // 364: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	141, // 365: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	143, // 366: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	102, // 367: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	153, // 368: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	147, // 369: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	149, // 370: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	161, // 371: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	165, // 372: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	167, // 373: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 374: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	144, // 375: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	123, // 376: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	126, // 377: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	176, // 378: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 379: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	329, // [329:380] is the sub-list for method output_type
-	278, // [278:329] is the sub-list for method input_type
-	278, // [278:278] is the sub-list for extension type_name
-	278, // [278:278] is the sub-list for extension extendee
-	0,   // [0:278] is the sub-list for field type_name
+	195, // 109: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	172, // 110: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	194, // 111: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	74,  // 112: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
+	74,  // 113: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
+	77,  // 114: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
+	77,  // 115: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
+	77,  // 116: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
+	194, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 119: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 120: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	194, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	194, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	194, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 125: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 126: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	81,  // 127: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	194, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 130: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
+	87,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	195, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	194, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	194, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	194, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	194, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	194, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	194, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	91,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	91,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	90,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	195, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 148: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
+	195, // 149: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 150: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	195, // 151: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	172, // 152: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 153: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 154: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	91,  // 155: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	196, // 156: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	196, // 157: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	196, // 158: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	196, // 159: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	95,  // 160: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	94,  // 161: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	94,  // 162: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	98,  // 163: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	98,  // 164: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	195, // 165: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 166: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
+	195, // 167: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	96,  // 168: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	97,  // 169: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	195, // 170: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	172, // 171: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	194, // 172: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	194, // 173: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	194, // 174: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	194, // 175: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 176: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	194, // 177: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	187, // 178: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	188, // 179: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	98,  // 180: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	98,  // 181: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	189, // 182: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	190, // 183: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	98,  // 184: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	98,  // 185: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	99,  // 186: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	99,  // 187: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 188: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	194, // 189: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	111, // 190: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	112, // 191: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	109, // 192: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	110, // 193: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	108, // 194: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	194, // 195: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	107, // 196: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	102, // 197: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	103, // 198: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	101, // 199: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	106, // 200: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	194, // 201: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	191, // 202: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	112, // 203: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	121, // 204: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	194, // 205: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	194, // 206: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	194, // 207: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	121, // 208: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	127, // 209: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	138, // 210: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	133, // 211: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	133, // 212: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	133, // 213: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	137, // 214: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	194, // 215: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	194, // 216: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	194, // 217: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 218: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	194, // 219: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 220: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	194, // 221: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	194, // 222: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	112, // 223: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	147, // 224: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	148, // 225: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	153, // 226: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	154, // 227: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	194, // 228: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	157, // 229: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	158, // 230: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	194, // 231: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	111, // 232: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 233: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	194, // 234: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	194, // 235: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	196, // 236: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	196, // 237: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	161, // 238: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 239: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 240: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	196, // 241: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	196, // 242: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	166, // 243: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	165, // 244: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	166, // 245: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	165, // 246: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	192, // 247: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	166, // 248: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	108, // 249: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	166, // 250: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	172, // 251: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	173, // 252: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	176, // 253: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	177, // 254: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	195, // 255: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 256: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	194, // 257: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	176, // 258: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	194, // 259: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	184, // 260: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	194, // 261: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 262: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	195, // 263: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 264: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	195, // 265: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	182, // 266: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	195, // 267: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	194, // 268: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	183, // 269: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	183, // 270: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	193, // 271: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	194, // 272: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	194, // 273: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	194, // 274: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	185, // 275: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	185, // 276: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 277: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 278: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	194, // 279: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	194, // 280: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 281: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 282: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 283: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 284: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 285: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 286: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 287: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 288: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 289: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 290: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 291: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 292: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 293: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 294: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 295: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 296: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	174, // 297: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 298: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 299: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 300: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 301: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 302: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 303: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 304: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	180, // 305: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	100, // 306: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	113, // 307: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	115, // 308: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	117, // 309: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	130, // 310: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	131, // 311: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	134, // 312: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	135, // 313: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	139, // 314: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	141, // 315: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	142, // 316: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	119, // 317: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	122, // 318: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	123, // 319: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	143, // 320: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	145, // 321: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 322: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	155, // 323: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	149, // 324: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	151, // 325: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	163, // 326: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	167, // 327: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	169, // 328: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 329: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	162, // 330: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	125, // 331: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	128, // 332: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	178, // 333: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 334: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 335: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 336: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 337: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 338: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 339: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 340: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 341: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 342: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 343: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 344: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 345: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 346: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 347: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 348: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	175, // 349: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 350: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 351: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 352: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 353: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 354: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 355: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 356: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	181, // 357: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	101, // 358: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	114, // 359: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	116, // 360: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	118, // 361: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	132, // 362: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	132, // 363: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	136, // 364: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	136, // 365: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	140, // 366: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	140, // 367: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	140, // 368: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	120, // 369: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	121, // 370: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	124, // 371: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	144, // 372: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	146, // 373: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 374: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	156, // 375: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	150, // 376: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	152, // 377: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	164, // 378: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	168, // 379: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	170, // 380: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 381: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	147, // 382: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	126, // 383: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	129, // 384: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	179, // 385: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 386: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	335, // [335:387] is the sub-list for method output_type
+	283, // [283:335] is the sub-list for method input_type
+	283, // [283:283] is the sub-list for extension type_name
+	283, // [283:283] is the sub-list for extension extendee
+	0,   // [0:283] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -17510,42 +17811,42 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[81].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[80].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[89].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[90].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[91].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[96].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[97].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[94].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[99].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[100].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[153].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[154].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[156].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[168].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[179].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[180].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[182].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[183].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   190,
+			NumMessages:   193,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

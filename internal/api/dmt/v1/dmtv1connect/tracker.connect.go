@@ -75,6 +75,8 @@ const (
 	TrackerSendersProcedure = "/dmt.v1.Tracker/Senders"
 	// TrackerSettledProcedure is the fully-qualified name of the Tracker's Settled RPC.
 	TrackerSettledProcedure = "/dmt.v1.Tracker/Settled"
+	// TrackerCompareLoadProcedure is the fully-qualified name of the Tracker's CompareLoad RPC.
+	TrackerCompareLoadProcedure = "/dmt.v1.Tracker/CompareLoad"
 	// TrackerHandInStreamsProcedure is the fully-qualified name of the Tracker's HandInStreams RPC.
 	TrackerHandInStreamsProcedure = "/dmt.v1.Tracker/HandInStreams"
 	// TrackerPlanImportProcedure is the fully-qualified name of the Tracker's PlanImport RPC.
@@ -189,6 +191,9 @@ type TrackerClient interface {
 	Senders(context.Context, *v1.SendersRequest) (*v1.SendersResponse, error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error)
+	// CompareLoad tells whether values repeat stored ones. It changes nothing, returns no values, and
+	// needs the permission to write them. Only "dmt load" calls it.
+	CompareLoad(context.Context, *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
@@ -368,6 +373,12 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			baseURL+TrackerSettledProcedure,
 			connect.WithSchema(trackerMethods.ByName("Settled")),
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+			connect.WithClientOptions(opts...),
+		),
+		compareLoad: connect.NewClient[v1.CompareLoadRequest, v1.CompareLoadResponse](
+			httpClient,
+			baseURL+TrackerCompareLoadProcedure,
+			connect.WithSchema(trackerMethods.ByName("CompareLoad")),
 			connect.WithClientOptions(opts...),
 		),
 		handInStreams: connect.NewClient[v1.HandInStreamsRequest, v1.HandInStreamsResponse](
@@ -559,6 +570,7 @@ type trackerClient struct {
 	quarantines      *connect.Client[v1.QuarantinesRequest, v1.QuarantinesResponse]
 	senders          *connect.Client[v1.SendersRequest, v1.SendersResponse]
 	settled          *connect.Client[v1.SettledRequest, v1.SettledResponse]
+	compareLoad      *connect.Client[v1.CompareLoadRequest, v1.CompareLoadResponse]
 	handInStreams    *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
 	planImport       *connect.Client[v1.PlanImportRequest, v1.PlanImportResponse]
 	_import          *connect.Client[v1.ImportRequest, v1.ImportResponse]
@@ -709,6 +721,15 @@ func (c *trackerClient) Senders(ctx context.Context, req *v1.SendersRequest) (*v
 // Settled calls dmt.v1.Tracker.Settled.
 func (c *trackerClient) Settled(ctx context.Context, req *v1.SettledRequest) (*v1.SettledResponse, error) {
 	response, err := c.settled.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// CompareLoad calls dmt.v1.Tracker.CompareLoad.
+func (c *trackerClient) CompareLoad(ctx context.Context, req *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error) {
+	response, err := c.compareLoad.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -986,6 +1007,9 @@ type TrackerHandler interface {
 	Senders(context.Context, *v1.SendersRequest) (*v1.SendersResponse, error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error)
+	// CompareLoad tells whether values repeat stored ones. It changes nothing, returns no values, and
+	// needs the permission to write them. Only "dmt load" calls it.
+	CompareLoad(context.Context, *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
@@ -1161,6 +1185,12 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		svc.Settled,
 		connect.WithSchema(trackerMethods.ByName("Settled")),
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerCompareLoadHandler := connect.NewUnaryHandlerSimple(
+		TrackerCompareLoadProcedure,
+		svc.CompareLoad,
+		connect.WithSchema(trackerMethods.ByName("CompareLoad")),
 		connect.WithHandlerOptions(opts...),
 	)
 	trackerHandInStreamsHandler := connect.NewUnaryHandlerSimple(
@@ -1365,6 +1395,8 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerSendersHandler.ServeHTTP(w, r)
 		case TrackerSettledProcedure:
 			trackerSettledHandler.ServeHTTP(w, r)
+		case TrackerCompareLoadProcedure:
+			trackerCompareLoadHandler.ServeHTTP(w, r)
 		case TrackerHandInStreamsProcedure:
 			trackerHandInStreamsHandler.ServeHTTP(w, r)
 		case TrackerPlanImportProcedure:
@@ -1488,6 +1520,10 @@ func (UnimplementedTrackerHandler) Senders(context.Context, *v1.SendersRequest) 
 
 func (UnimplementedTrackerHandler) Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Settled is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) CompareLoad(context.Context, *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.CompareLoad is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error) {
