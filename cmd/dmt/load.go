@@ -16,9 +16,10 @@ func newLoadCmd(s cli.Streams) *cobra.Command {
 		Short: "Load measurements from files",
 		Long: `Load ingests measurements from CSV, JSON lines or access logs, plain or compressed. Use
 "-" for stdin. The output of "dmt export" is loaded without --metric. The format is
-detected from the content and printed before anything is ingested. If it is ambiguous,
-the error names the flag that resolves it. For lines with key=value, as ping and Go's
-log/slog write them, name the key with --value-column.
+detected from the content and printed before anything is ingested. If it is ambiguous, or
+the rows would probably be stored wrongly, nothing is ingested, and the error names the
+flag that resolves it. For lines with key=value, as ping and Go's log/slog write them,
+name the key with --value-column.
 
 Each row is one value. With --count-column, it counts as often as that column says. A
 table of percentiles or running totals is rejected. If the first row could be a header or
@@ -31,7 +32,9 @@ With --judge-new-rows, the exit code ignores the rows of earlier loads, which su
 scheduled load of a growing file.
 
 Loading is idempotent for a week: an interrupted load resumes, and if a file has grown,
-only its new rows are ingested. --again ingests all rows again, so that they count twice.
+only its new rows are ingested. If other rows repeat stored values or another file of the
+command, or if that cannot be checked, nothing is ingested; --allow-overlap skips this
+check. --again ingests all rows again, so that they count twice.
 
 docs/load.md describes the formats, with examples for k6, JMeter, nginx, psql and
 others.`,

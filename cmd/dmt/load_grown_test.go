@@ -120,31 +120,6 @@ func TestLoad_GrownFileCountsOnlyNewRows(t *testing.T) {
 	g.load(logRows(0, 20), 20, "all of it was loaded before")
 }
 
-func TestLoad_WarnsOfOtherOverlaps(t *testing.T) {
-	testenv.Long(t)
-	t.Parallel()
-	addrs := bulkCluster(t)
-	warning := func(g *growingLog) string { return "warning: " + g.name + ": the cluster already has " }
-
-	g := newGrowingLog(t, addrs, "windows")
-	g.load(logRows(0, 105), 105, "")
-	g.load(logRows(105, 200), 200, "") // the next file shares a bucket, but no rows
-	g.load(logRows(200, 202), 202, "")
-	g.load(logRows(150, 300), 352, warning(g))
-
-	g = newGrowingLog(t, addrs, "corrected")
-	g.load(logRows(0, 5), 5, "")
-	g.load(logRows(0, 2)+logRows(3, 5), 9, warning(g))
-
-	g = newGrowingLog(t, addrs, "concatenated")
-	g.load(logRows(0, 100), 100, "")
-	g.load(logRows(100, 200), 200, "")
-	g.load(logRows(0, 200), 300, warning(g))
-
-	g = newGrowingLog(t, addrs, "named_twice")
-	g.load(logRows(0, 5), 10, "warning: "+g.name+" has the same rows as ", g.name)
-}
-
 // The log grows after every load, and most loads are killed with SIGKILL at a random moment.
 func TestLoad_GrownAndKilledCountsOnce(t *testing.T) {
 	testenv.Long(t)

@@ -199,15 +199,6 @@ func (w *countWatcher) doubtUnusedColumn(f *fileFormat) {
 	}
 }
 
-// UnusedCountColumn returns the name or number of an ignored column that looks like counts, or "". Read refuses
-// such a file at its end.
-func (r *Reader) UnusedCountColumn() string {
-	if r.format.ignoresDoubts() {
-		return ""
-	}
-	return r.counts.unusedColumn()
-}
-
 // hasAverages reports whether the value column is named like a mean or median.
 func (l *columnLayout) hasAverages() bool {
 	if l.valueColumn < 0 || l.columnNames == nil {

@@ -1,10 +1,12 @@
 package datafile
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"net/url"
 	"slices"
 	"strconv"
@@ -60,6 +62,39 @@ func (f *File) RejectedFileHeader() string {
 	}
 	return top
 }
+
+// RejectedWriter writes a file of rejected rows, which holds no formula. Each row is followed by a comment with the
+// reason; loading skips comments.
+type RejectedWriter struct {
+	out     *bufio.Writer
+	escaper formulaEscaper
+}
+
+// NewRejectedWriter begins the file for the rows rejected from f.
+func (f *File) NewRejectedWriter(out io.Writer) *RejectedWriter {
+	w := &RejectedWriter{bufio.NewWriter(out), newFormulaEscaper(f.format.delimiter)}
+
+	// The byte order mark declares UTF-8, overriding any --encoding of the original file.
+	w.write("\ufeff" + f.RejectedFileHeader())
+	return w
+}
+
+// delimiterStripper replaces delimiters and quotes in the reason for rejecting a row, so that a
+// spreadsheet shows the reason in one cell.
+var delimiterStripper = strings.NewReplacer(`"`, "'", ",", " ", ";", " ", "\t", " ", "|", " ", "\n", " ", "\r", " ")
+
+// Add writes a row. Flush reports the errors.
+func (w *RejectedWriter) Add(row *RejectedRow) {
+	if row.Header != "" {
+		w.write(row.Header + "\n")
+	}
+	w.write(row.Text + "\n# " + delimiterStripper.Replace(row.Error()) + "\n")
+}
+
+func (w *RejectedWriter) write(text string) { _, _ = w.out.WriteString(w.escaper.escape(text)) }
+
+// Flush writes the buffered rows, and returns the first error of any write.
+func (w *RejectedWriter) Flush() error { return w.out.Flush() }
 
 // HasRejectedRows reports whether the file holds rows that an earlier load rejected.
 func (f *File) HasRejectedRows() bool {

@@ -2,7 +2,6 @@ package datafile
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -21,16 +20,17 @@ func rejectedFile(t rapid.TB, text string, o Options) string {
 	defer f.Close()
 	r := must(f.Rows(io.Discard))
 	defer r.Close()
-	rejected := "\ufeff" + f.RejectedFileHeader()
+	var rejected strings.Builder
+	w := f.NewRejectedWriter(&rejected)
 	for {
 		_, err := r.Read()
 		if refused, ok := errors.AsType[*RejectedRow](err); ok {
-			if refused.Header != "" {
-				rejected += refused.Header + "\n"
-			}
-			rejected += fmt.Sprintf("%s\n# line %d: the reason\n", refused.Text, refused.Line)
+			w.Add(refused)
 		} else if errors.Is(err, io.EOF) {
-			return rejected
+			if err := w.Flush(); err != nil {
+				t.Fatal(err)
+			}
+			return rejected.String()
 		} else if err != nil {
 			t.Fatal(err)
 		}

@@ -20,11 +20,11 @@ import (
 // adoptEarlierLoads adopts the loads of another reading of f, if they end after those of plan. It returns the plan
 // that applies afterwards.
 func (l *loader) adoptEarlierLoads(ctx context.Context, f *loadFile, plan loadPlan, tiers window.Tiers, bar *cli.Bar) (loadPlan, error) {
-	if plan.ignoresEarlierLoads || plan.oldRowCount == f.rowCount {
+	if plan.oldRowCount == f.rowCount {
 		return plan, nil
 	}
 	other, earlier, err := l.findFurthestReading(ctx, f)
-	if err != nil || earlier.oldLastLine <= plan.oldLastLine || earlier.oldLastLine < f.firstSeries.firstLine {
+	if err != nil || earlier.oldLastLine <= plan.oldLastLine || earlier.oldLastLine < f.rows.firstLine {
 		return plan, err
 	}
 

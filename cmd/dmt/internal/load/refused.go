@@ -126,7 +126,7 @@ func createRefusedFile(input string) (*os.File, error) {
 		name := stem + ".refused.jsonl"
 
 		for n := 2; ; n++ {
-			file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+			file, err := createFileOfRows(name, input)
 			if err == nil {
 				return file, nil
 			}

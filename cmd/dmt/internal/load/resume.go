@@ -64,13 +64,6 @@ func (s *contentHash) add(r datafile.Row) {
 
 func (s *contentHash) id() [16]byte { return [16]byte(s.hash.Sum(nil)) }
 
-// loadIDForDuplicateFile derives a new ID for loading the same content a second time in one
-// command.
-func loadIDForDuplicateFile(id [16]byte) [16]byte {
-	sum := sha256.Sum256(id[:])
-	return [16]byte(sum[:16])
-}
-
 // A load is idempotent even if its input has grown, as a log file does.
 //
 // A grown file starts with rows that were already ingested. To skip them, a load must find out
@@ -126,13 +119,10 @@ func deriveProducerID(kind string, content [16]byte) [16]byte {
 
 // loadPlan lists the ranges of a file's rows to skip or send, in file order.
 type loadPlan struct {
-	parts []plannedRowRange
-	// series of the first row that no earlier load sent; it is used to warn about duplicate values
-	firstSeriesOfNewRows duplicateCheckSeries
+	parts   []plannedRowRange
+	newRows rowExtent // the rows after the end of the earlier loads
 	// number of valid rows up to the end of the earlier loads, and the line of the last of them
 	oldRowCount, oldLastLine int
-	// line at which the new rows begin, if the file has grown since an earlier load; otherwise 0
-	firstNewLine int
 	// number of a line that may have been incomplete when an earlier load read it, because it had
 	// no newline; 0 if there is none
 	lineLoadedWithoutNewline int
@@ -202,16 +192,15 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 
 	// Start over if the earlier values were deleted. Rejected values are missing too, but the user
 	// may yet load them from the file in which they were saved.
-	hasGrown := len(s.earlierLoads) > 0 && s.firstSeriesOfNewRows.firstLine > 0
+	hasGrown := len(s.earlierLoads) > 0 && s.newRows.firstLine > 0
 	if hasGrown && !plan.hasRejections() && l.clusterHasNoValuesInRange(ctx, f) {
 		s.earlierLoads = nil
 		plan = planResumedLoad(f, nil)
 	}
 
-	plan.firstSeriesOfNewRows = f.firstSeries
+	plan.newRows = f.rows
 	if len(s.earlierLoads) > 0 {
-		plan.firstSeriesOfNewRows, plan.firstNewLine = s.firstSeriesOfNewRows, s.firstSeriesOfNewRows.firstLine
-		plan.firstSeriesOfNewRows.isInAppendedRows = true
+		plan.newRows = s.newRows
 	}
 	return plan, nil
 }
@@ -292,8 +281,7 @@ type earlierLoadSearch struct {
 	rows   *rowStream
 
 	earlierLoads []earlierLoad // earlier loads found so far, ordered by the row at which they end
-	// series of the first row after the earlier loads; it is used to warn about duplicate values
-	firstSeriesOfNewRows duplicateCheckSeries
+	newRows      rowExtent     // the rows after the last of them
 }
 
 func (s *earlierLoadSearch) run(ctx context.Context, blocks []int) error {
@@ -317,7 +305,9 @@ func (s *earlierLoadSearch) skipToRow(ctx context.Context, end int) error {
 		if err != nil {
 			return err
 		}
-		s.firstSeriesOfNewRows.add(r)
+		if len(s.earlierLoads) > 0 {
+			s.newRows.add(r)
+		}
 	}
 	return ctx.Err()
 }
@@ -352,9 +342,9 @@ func (s *earlierLoadSearch) findLoadsInNextBlock(ctx context.Context) error {
 		return err
 	}
 	for i, r := range rows {
-		s.firstSeriesOfNewRows.add(r)
+		s.newRows.add(r)
 		if at := slices.IndexFunc(candidates[i], func(e earlierLoad) bool { return known[e.id] }); at >= 0 {
-			s.earlierLoads, s.firstSeriesOfNewRows = append(s.earlierLoads, candidates[i][at]), duplicateCheckSeries{}
+			s.earlierLoads, s.newRows = append(s.earlierLoads, candidates[i][at]), rowExtent{}
 		}
 	}
 	return nil

@@ -1,7 +1,6 @@
 package load
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -96,7 +95,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		case errors.Is(err, io.EOF):
 			f.contentID = sum.id()
 			f.zeroCountRows = rows.ZeroCountRows()
-			return rows.DescribeFormat() + keptNode, l.listWarnings(rows), nil
+			return rows.DescribeFormat() + keptNode, rows.Warnings(), nil
 		case err != nil:
 			return "", nil, err
 		}
@@ -120,7 +119,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 				r.Line, uint64(sketch.MaxCount))
 		}
 		sum.add(r)
-		f.firstSeries.add(r)
+		f.rows.add(r)
+		f.hasMetricPerRow = r.Metric != "" || r.Exported != nil
 		if r.Exported != nil {
 			f.metricNames[window.Metric(r.Exported.Metric).Name()] = true
 		}
@@ -130,22 +130,6 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		}
 	}
 	return "", nil, ctx.Err()
-}
-
-// listWarnings returns the warnings about a file that has been read to its end.
-func (l *loader) listWarnings(rows *datafile.Reader) []string {
-	column := rows.UnusedCountColumn()
-	if column == "" {
-		return rows.Warnings()
-	}
-
-	advice := "add --count-column " + shell.Quote(column)
-	if !l.args.dryRun {
-		// With counts it is another file, whose values would add to those of this load.
-		advice = "first delete the values of this load or choose another --metric, and then " + advice
-	}
-	return append(rows.Warnings(), fmt.Sprintf("the column %.80q was not used as a weight, so each row counts once. If it is one, %s. "+
-		"If not, --count-column none hides this warning", column, advice))
 }
 
 // describeTargetTiers describes the tiers that will store values with times from first to last.
@@ -163,43 +147,39 @@ func describeTargetTiers(tiers window.Tiers, first, last, now int64) string {
 		window.FormatKeep(finest.KeepNode), window.FormatKeep(coarsest.KeepNode))
 }
 
-// rejectsFile is FILE.rejected.csv, which collects the invalid rows of an input file. Each row is
-// followed by a comment with the reason; loading skips comments.
+// rejectsFile is FILE.rejected.csv, which collects the invalid rows of an input file.
 type rejectsFile struct {
+	*datafile.RejectedWriter
 	name string
 	file *os.File
-	out  *bufio.Writer
 }
 
-// createRejectsFile creates the rejects file for f. It fails if the file exists, because that may
-// contain the user's corrections.
 func createRejectsFile(f *loadFile) (*rejectsFile, error) {
-	r := &rejectsFile{name: f.name + ".rejected.csv"}
-	file, err := os.OpenFile(r.name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o666)
+	name := f.name + ".rejected.csv"
+	file, err := createFileOfRows(name, f.name)
 	if err != nil {
 		return nil, err
 	}
-	r.file, r.out = file, bufio.NewWriter(file)
-	// The byte order mark declares UTF-8, overriding any --encoding of the original file.
-	_, _ = r.out.WriteString("\ufeff" + f.RejectedFileHeader()) // Flush reports write errors, here and in add
-	return r, nil
+	return &rejectsFile{f.NewRejectedWriter(file), name, file}, nil
 }
 
-// delimiterStripper replaces delimiters and quotes in the reason for rejecting a row, so that a
-// spreadsheet shows the reason in one cell.
-var delimiterStripper = strings.NewReplacer(`"`, "'", ",", " ", ";", " ", "\t", " ", "|", " ", "\n", " ", "\r", " ")
-
-func (r *rejectsFile) add(row *datafile.RejectedRow) {
-	if row.Header != "" {
-		_, _ = fmt.Fprintln(r.out, row.Header)
+// createFileOfRows creates a file for rows of source. It fails if the name exists, even as a link, because that
+// file may hold the user's corrections.
+func createFileOfRows(name, source string) (*os.File, error) {
+	// The new file may get another group than the source, and a link may lead into a private directory. So it is
+	// private unless everyone may read the source.
+	const readableByAll = 0o444
+	mode := fs.FileMode(0o600)
+	if info, err := os.Lstat(source); err == nil && info.Mode().IsRegular() && info.Mode()&readableByAll == readableByAll {
+		mode |= readableByAll
 	}
-	_, _ = fmt.Fprintf(r.out, "%s\n# %s\n", row.Text, delimiterStripper.Replace(row.Error()))
+	return os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 }
 
 // close flushes and closes the file of rejected rows. It removes the file if the caller did not
 // finish it, or if a write failed.
 func (r *rejectsFile) close(complete bool) error {
-	err := errors.Join(r.out.Flush(), r.file.Close())
+	err := errors.Join(r.Flush(), r.file.Close())
 	if complete && err == nil {
 		return nil
 	}
@@ -213,7 +193,7 @@ func (l *loader) rejectRow(w io.Writer, f *loadFile, row *datafile.RejectedRow) 
 	}
 	cli.ReportInvalidLine(w, f.invalidRowCount, "%s: %v", f.name, row)
 	if f.rejects != nil {
-		f.rejects.add(row)
+		f.rejects.Add(row)
 	}
 }
 
@@ -231,7 +211,7 @@ func (l *loader) finishRejectsFile(f *loadFile, complete bool) {
 		l.printNote("could not save the skipped rows: %v", err)
 	default:
 		l.printNote("the skipped rows are in %s: correct them there and run dmt load %s against the same "+
-			"cluster. Do not correct %s: it would count as a new file, and all its rows would be ingested again.",
+			"cluster. Do not correct %s: a file that repeats loaded rows is refused.",
 			f.rejects.name, l.argsToReloadRejectedRows(f), f.name)
 	}
 }

@@ -1,0 +1,247 @@
+package load
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/loadcheck"
+	"github.com/distributed-median-tracker/dmt/internal/query/overlap"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const (
+	// maxNodesToListAtOnce is the number of nodes above which a load first asks whether any node has values. That
+	// costs a round trip, and often saves the list.
+	maxNodesToListAtOnce = 32
+
+	// compareRequestBytes is the size at which a request takes no further node. Larger ones lose more on a failure,
+	// and smaller ones need more round trips.
+	compareRequestBytes = 64 << 10
+
+	// maxListedMetrics bounds the label sets that a request lists. A file with more is compared only with all label
+	// sets together.
+	maxListedMetrics = 10_000
+)
+
+// compareWithStored returns an error if the new rows of a file repeat stored values, or if that cannot be checked.
+func (l *loader) compareWithStored(ctx context.Context, f *loadFile, tiers window.Tiers) error {
+	shared, err := l.fetchStoredTimes(ctx, f.plan.newRows.spans)
+	if err != nil || len(shared) == 0 {
+		return explainFailedComparison(err)
+	}
+	valuesByNode, err := l.collectValues(ctx, f, shared, widthsOf(tiers))
+	if err != nil {
+		return err
+	}
+
+	var findings findings
+	for _, keys := range shared.groupByName() {
+		for len(keys) > 0 {
+			req := l.newRequestWithValues(keys, shared, valuesByNode)
+			res, err := l.callCompareLoad(ctx, req)
+			if err != nil {
+				return explainFailedComparison(err)
+			}
+			findings.add(keys[0].name, loadcheck.ResultOf(res))
+			keys = keys[len(req.GetNodes()):]
+		}
+	}
+
+	if repeat, ok := findings.findRepeat(f); ok {
+		return l.refuseRepeat(ctx, f, repeat, "the cluster",
+			"Load only the rows that are new, or first remove the stored values with dmt delete")
+	}
+	return nil
+}
+
+// newRequestWithValues returns a request for as many of the first nodes as fit.
+func (l *loader) newRequestWithValues(keys []nodeKey, shared spanByNode, valuesByNode map[nodeKey]*nodeValues) *dmtv1.CompareLoadRequest {
+	var added, known []*dmtv1.BucketSketch
+	metrics := make(map[string]bool)
+
+	count := 0
+	for size := 0; count < min(len(keys), loadcheck.MaxNodes) && size < compareRequestBytes; count++ {
+		values := valuesByNode[keys[count]]
+		size += appendBuckets(&added, keys[count].node, &values.added)
+		size += appendBuckets(&known, keys[count].node, &values.known)
+		maps.Copy(metrics, values.metrics)
+	}
+
+	req := l.newCompareRequest(keys[:count], shared)
+	req.Added, req.Known = added, known
+	if len(metrics) <= maxListedMetrics {
+		for metric := range metrics {
+			req.MetricHashes = append(req.MetricHashes, loadcheck.HashMetric(metric))
+		}
+	}
+	return req
+}
+
+// appendBuckets appends the buckets of a series in time order, and returns their size in bytes.
+func appendBuckets(list *[]*dmtv1.BucketSketch, node string, s *overlap.Series) (size int) {
+	for _, b := range s.Buckets() {
+		message := loadcheck.BucketToProto(node, b)
+		size += proto.Size(message)
+		*list = append(*list, message)
+	}
+	return size
+}
+
+// fetchStoredTimes returns the stored time of each node that has values within its span.
+func (l *loader) fetchStoredTimes(ctx context.Context, spans spanByNode) (spanByNode, error) {
+	stored := make(spanByNode)
+	for _, keys := range spans.groupByName() {
+		if len(keys) > maxNodesToListAtOnce {
+			req := l.newCompareRequest(keys, spans)
+			req.Nodes = nil
+			res, err := l.callCompareLoad(ctx, req)
+			if err != nil {
+				return nil, err
+			}
+			if !res.GetMayHaveValues() {
+				continue
+			}
+		}
+
+		for chunk := range slices.Chunk(keys, loadcheck.MaxNodes) {
+			res, err := l.callCompareLoad(ctx, l.newCompareRequest(chunk, spans))
+			if err != nil {
+				return nil, err
+			}
+			for _, s := range res.GetStored() {
+				key, span := nodeKey{keys[0].name, s.GetNode()}, loadcheck.PlaceOf(s).Span
+				if own, ok := spans[key]; ok && own.Overlaps(span) {
+					stored.extend(key, span)
+				}
+			}
+		}
+	}
+	return stored, nil
+}
+
+// newCompareRequest returns a request without values for some nodes of one name.
+func (l *loader) newCompareRequest(keys []nodeKey, spans spanByNode) *dmtv1.CompareLoadRequest {
+	req := &dmtv1.CompareLoadRequest{Name: l.nameOf(keys[0])}
+	var span window.Span
+	for _, key := range keys {
+		req.Nodes = append(req.Nodes, key.node)
+		span = overlap.Hull(span, spans[key])
+	}
+	req.From, req.To = max(span.From, window.MinTime), min(span.To, window.MaxTime)
+	return req
+}
+
+func explainFailedComparison(err error) error {
+	if err == nil || cli.IsDenied(err) || errors.Is(err, context.Canceled) {
+		return err
+	}
+
+	refusal, isRefusal := errors.AsType[*client.RefusedError](err)
+	if isRefusal && refusal.Reason == api.ReasonClusterUnavailable {
+		err = cli.ExitError{Code: cli.ExitUnavailable, Err: errors.New(refusal.Message)}
+	}
+	return fmt.Errorf("cannot check whether the rows are stored already, so nothing was ingested: %w. "+
+		"If they are certainly new, add --allow-overlap", err)
+}
+
+func (l *loader) callCompareLoad(ctx context.Context, req *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error) {
+	ctx, cancel := l.args.WithTimeout(ctx)
+	defer cancel()
+
+	if !l.lacksCompareLoad {
+		res, err := clienthook.Of(l.client).CompareLoad(ctx, req)
+		if refusal, ok := errors.AsType[*client.RefusedError](err); !ok || refusal.Reason != api.ReasonUnknownMethod {
+			return res, err
+		}
+		l.lacksCompareLoad = true
+	}
+
+	// Members of 0.10 lack the call. They can export their sketches instead, or tell a writer when they have values.
+	res, err := loadcheck.Answer(req, func(q window.Query, yield func(*dmtv1.BucketSketch) error) error {
+		return l.readStoredSketches(ctx, q, yield)
+	})
+	if cli.IsDenied(err) {
+		return l.fetchStoredRuns(ctx, req)
+	}
+	return res, err
+}
+
+// readStoredSketches is a loadcheck.Source. It fails if the export may lack values.
+func (l *loader) readStoredSketches(ctx context.Context, q window.Query, yield func(*dmtv1.BucketSketch) error) error {
+	l.missingClusters = nil
+	quarantines, err := l.client.Quarantines(ctx, window.Linearizable)
+	if err != nil {
+		return err
+	}
+
+	var yieldErr error
+	_, err = clienthook.Of(l.client).Sketches(ctx, q, func(part []clienthook.StoredSketch) bool {
+		for i := 0; i < len(part) && yieldErr == nil; i++ {
+			s := part[i]
+			b := loadcheck.BucketToProto(s.Node, overlap.Bucket{Span: window.Between(s.Start, s.Start.Add(s.Width)), Sketch: s.Sketch})
+			b.Metric = string(s.Metric)
+			yieldErr = yield(b)
+		}
+		return yieldErr == nil
+	})
+
+	switch {
+	case yieldErr != nil:
+		return yieldErr
+	case err != nil && !errors.Is(err, client.ErrNoData) && !errors.Is(err, client.ErrUnknownMetric):
+		return err
+	case len(l.missingClusters) > 0:
+		return cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("the gateway cannot use %s", strings.Join(l.missingClusters, ", "))}
+	case slices.ContainsFunc(quarantines, func(r client.QuarantineInfo) bool { return mayHideValues(r, q) }):
+		return errors.New("the metric has a quarantine, whose values only upgraded members and gateways can compare")
+	}
+	return nil
+}
+
+// mayHideValues reports whether a rule is a quarantine in force for the name and time of q.
+func mayHideValues(r client.QuarantineInfo, q window.Query) bool {
+	isOutside := !r.To.IsZero() && r.To.Unix() <= q.Span.From || r.From.Unix() >= q.Span.To
+	return r.Metric.Name() == q.Metric.Name() && !r.Release && r.Ended.IsZero() && !isOutside
+}
+
+// fetchStoredRuns answers a request without values, for a token that may only write.
+func (l *loader) fetchStoredRuns(ctx context.Context, req *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error) {
+	errTooOld := errors.New("only upgraded members and gateways can compare values for a token that may not read")
+	if len(req.GetAdded()) > 0 {
+		return nil, errTooOld
+	}
+	if len(req.GetNodes()) == 0 {
+		return &dmtv1.CompareLoadResponse{MayHaveValues: true}, nil
+	}
+
+	// The runs cover all label sets of each node, and all time from a week before the span.
+	span := window.Span{From: max(0, req.GetFrom()), To: max(1, req.GetTo())}.Outward(window.Day)
+	planRequest := &dmtv1.PlanImportRequest{Name: req.GetName(), From: span.From, To: span.To}
+	for _, node := range req.GetNodes() {
+		planRequest.Series = append(planRequest.Series, &dmtv1.SourceSeries{Metric: req.GetName(), Node: node})
+	}
+
+	plan, err := clienthook.Of(l.client).PlanImport(ctx, planRequest)
+	if refusal, ok := errors.AsType[*client.RefusedError](err); ok && refusal.Reason == api.ReasonGateway || err == nil && !plan.GetHasRuns() {
+		return nil, errTooOld
+	}
+
+	res := new(dmtv1.CompareLoadResponse)
+	for _, run := range plan.GetRuns() {
+		if i := int(run.GetSeries()); i < len(req.GetNodes()) && run.GetFrom() < run.GetTo() {
+			res.Stored = append(res.Stored, &dmtv1.NodeSpan{Node: req.GetNodes()[i], From: run.GetFrom(), To: min(run.GetTo(), window.MaxTime)})
+		}
+	}
+	return res, err
+}
