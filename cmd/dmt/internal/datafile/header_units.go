@@ -237,6 +237,26 @@ func (f *fileFormat) chooseUnitColumn(rows []sampleRow) {
 	f.unitColumn = f.findUnitColumn(rows, func(i int) bool { return !f.hasRole(i, nil) && !slices.Contains(flagged, i) })
 }
 
+// checkUnitColumn raises a doubt if only the lesser part of the column of units has units. These may be words such as
+// the department "hr", and would multiply their values.
+func (f *fileFormat) checkUnitColumn(rows []sampleRow) {
+	if !f.rejectsUnknownUnits {
+		return
+	}
+
+	var others []string
+	for _, r := range rows {
+		if cell := normaliseCell(r.cells[f.unitColumn]); !isUnit(cell) && !isMissingValue(cell) {
+			others = append(others, cell)
+		}
+	}
+	if len(others) > 1 && 2*len(others) >= len(rows) {
+		column := columnNameOrNumber(f.columnNames, f.unitColumn)
+		f.doubtf("%s has units, but as often other text such as %.40q: if it has no units, use --label-column %s; otherwise choose rows with --where",
+			f.describeColumn(f.unitColumn), others[0], shell.Quote("group="+column))
+	}
+}
+
 // checkUnitsInLabel examines a label that would otherwise be the column of units, and whose cells are all units.
 func (f *fileFormat) checkUnitsInLabel(rows []sampleRow, labels []labelColumn) {
 	i := f.findUnitColumn(rows, func(i int) bool { return hasLabelColumn(labels, i) })

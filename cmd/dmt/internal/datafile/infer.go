@@ -50,6 +50,7 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	if err := f.inferUnits(matching); err != nil {
 		return err
 	}
+	f.checkUnitColumn(matching)
 	f.checkUnitsInLabel(matching, labeller.columns)
 	f.checkNodesOfWideFile(matching, labeller.columns)
 	f.checkSummaryTable(matching, labeller.columns)

@@ -270,11 +270,21 @@ func holdsTimeOfDay(rows []sampleRow, dateColumn, column int, name string) bool 
 	case hourNamePattern().MatchString(words):
 		return allMatch(leadingHourPattern())
 	case shortHourNamePattern().MatchString(words):
-		return allMatch(bareHourPattern())
+		// In a file with one row a day, "Sleep hr" has a unit.
+		isUnitOfName := unitInName(name) != unitFromName{} && strings.Contains(words, " ")
+		return allMatch(bareHourPattern()) && (!isUnitOfName || hasRepeatedDate(rows, dateColumn))
 	case strings.Contains(strings.ToLower(name), "time") && allMatch(compactClockPattern()) && slices.ContainsFunc(cells, isAfternoon):
 		return true
 	}
 	return allMatch(wholeHourPattern()) && runsThroughDays(rows, dateColumn, column)
+}
+
+func hasRepeatedDate(rows []sampleRow, dateColumn int) bool {
+	dates := make(map[string]bool)
+	for _, r := range rows {
+		dates[r.cells[dateColumn]] = true
+	}
+	return len(dates) < len(rows)
 }
 
 // runsThroughDays reports whether whole numbers reach the last hour of a day, and mostly rise or mostly fall within a date.

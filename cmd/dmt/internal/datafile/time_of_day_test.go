@@ -47,6 +47,7 @@ func TestRead_NamesALostTimeOfDay(t *testing.T) {
 	}
 	f("Date,Hour,Usage", "2026-11-%[1]d,%[2]d,%[2]d", "", "Date,Hour")
 	f("Date,Hour,Usage", "2026-11-%[1]d,%[2]d,%[2]d", "Date", "Date,Hour")
+	f("Date,start_hr,Usage", "2026-11-%[1]d,%[2]d,%[2]d", "", "Date,start_hr")
 	f("hr,Usage,dteday", "%02[2]d,%[2]d,11/%[1]d/2026", "", "dteday,hr")
 	f("Dia;Periodo;Usage", "%[1]d.11.2026;%[2]d,0;%[2]d", "", "Dia,Periodo")
 	f("Date,Usage,Slot", "2026-11-%[1]d,%[2]d,%[4]s", "Date", "Date,Slot")
@@ -95,7 +96,7 @@ func TestRead_DoesNotTakeOtherColumnsForTheTimeOfDay(t *testing.T) {
 	for _, name := range []string{"Avg HR", "HR", "Max hour", "response_time", "time_ms"} {
 		wantWarning(t, "Date,"+name+",Usage\n2026-11-23,1420,1\n2026-11-24,135,1\n", o, "")
 	}
-	for _, name := range []string{"Avg HR", "24 hr change", "Wait hour"} {
+	for _, name := range []string{"Avg HR", "24 hr change", "Wait hour", "Sleep hr"} {
 		wantWarning(t, "Date,"+name+",Usage\n2026-11-23,14,1\n2026-11-24,13,1\n", o, "")
 	}
 

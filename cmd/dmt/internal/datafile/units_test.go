@@ -166,6 +166,7 @@ func TestRead_RefusesADoubtfulUnitUnlessConfirmed(t *testing.T) {
 	f(csvTable("time,host,size_kb", "a,2"), Options{Metric: "m_ms", ValueColumn: "3"})
 	f(csvTable("time,host,value,unit", "a,2,ms", "a,3,s"), Options{Metric: "m_ms", LabelColumns: []string{"unit"}})
 
+	wantError(t, csvTable("time,host,latency_ms,unit", "a,2,sales", "a,2,hr", "a,2,ops"), ms, "use --label-column group=unit")
 	wantWarning(t, csvTable("time,host,latency_ms,unit", "a,2,sales", "a,2,ops"), ms, "")
 	wantWarning(t, csvTable("time,host,rtt_ms", "a,2"), Options{Metric: "rtt_min"}, "")
 }
