@@ -13,7 +13,7 @@ func TestErrors_AdviseSalvage(t *testing.T) {
 			t.Errorf("advice = %q, want a salvage and %q, and no deletion", text, want)
 		}
 	}
-	const keep = "keep the old directory if the salvage fails"
+	const keep = "keep the old directory unless the salvage exits with 0"
 	f((&RunningError{}).Error(), keep)
 	f((&HoldsDataError{}).Error(), keep)
 	f((&HistoryError{Ours: "later"}).Error(), keep)
