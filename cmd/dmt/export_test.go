@@ -51,7 +51,7 @@ func TestExport_RoundTrips(t *testing.T) {
 	rowCount := testenv.Rounds(3000, 20_000)
 	rows := writeRows(t, rowCount)
 	dmt(0, "load", rows, "--metric", "m", "--addr", old)
-	dmt(0, "load", rows, "--metric", `m{of="other"}`, "--addr", old)
+	dmt(0, "load", rows, "--metric", `m{of="other"}`, "--allow-overlap", "--addr", old)
 	dmt(0, "load", file("large.csv", "time,node,value\n1795428000,large,9223372036854775807\n1795428001,large,-0.1\n"), "--metric", "m", "--addr", old)
 
 	saved := filepath.Join(dir, "m.jsonl")
