@@ -1,7 +1,10 @@
 package datadir
 
 import (
+	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -60,4 +63,24 @@ func TestChooseTokens_RevivesNoneAndOpensNothing(t *testing.T) {
 	stranger.clusterID = "theirs"
 	f("another cluster", both, stranger, "admin1 ci1")
 	f("another cluster, and an open backup", nil, stranger, "other1")
+}
+
+// An interrupted restore has moved the member's files away, and its repetition must still find their tokens.
+func TestRestore_KeepsTokensAfterAnInterruption(t *testing.T) {
+	dir := newMember(t, 5)
+	err := errors.Join(
+		storage.SetTokens(StatePath(dir), []storage.Token{{Name: "admin", Role: "admin", Secrets: make([]storage.Secret, 1)}}),
+		os.Rename(GroupDir(dir), filepath.Join(dir, replacedDirName)),
+		os.Mkdir(filepath.Join(dir, stagingDirName), 0o700),
+	)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if _, err := Restore(t.Context(), writeBackup(t, 5), dir, RestoreOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	if _, tokens, err := storage.ReadState(StatePath(dir)); err != nil || len(tokens) != 1 {
+		t.Errorf("tokens of the restored member: %v, %v; want admin", tokens, err)
+	}
 }
