@@ -12,10 +12,9 @@ import (
 // Without any Base field, the base is the preceding window of the same length.
 type ExplainQuery struct {
 	// Query selects the metrics, the window, the nodes, their weighting and the consistency level. It
-	// has at most one quantile. A cluster ignores Zone, Quarantined, Align and Method, so it always
-	// compares the values that are not quarantined. Check replaces Period by its span in Zone, and makes the
-	// period before it the default base. It rejects groups, steps, Hours, Except, counts, statistics and
-	// histograms.
+	// has at most one quantile. A cluster ignores Zone, Align and Method. Check replaces Period by its span
+	// in Zone, and makes the period before it the default base. It rejects groups, steps, Hours, Except,
+	// Quarantined, counts, statistics and histograms.
 	Query
 	// BaseOffset moves the window into the past to give the base. BaseSpan gives the base a window of
 	// its own instead.
@@ -34,6 +33,8 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 		return q, inputErrorf("by", ReasonConflict, "an explanation compares one quantile of two windows, without groups, steps or statistics")
 	case q.OmitsTime():
 		return q, q.rejectOmittedTime("an explanation")
+	case q.Quarantined:
+		return q, inputErrorf("quarantined", ReasonConflict, "does not apply to an explanation: query such values instead")
 	case len(q.Quantiles) > 1:
 		return q, limitExceededError("quantiles", ReasonTooMany, len(q.Quantiles), 1, "quantiles")
 	case slices.Contains(q.Quantiles, 0) || slices.Contains(q.Quantiles, 1):

@@ -49,13 +49,13 @@ the command; if DIR was empty before, no member can start there until then. A ba
 of an older layout is not modified, but DIR gets the current layout, which the release
 that wrote the backup cannot open.
 
-With --stdin, or "-" as FILE, the backup is read from a pipe. A truncated stream is rejected.
---stall-timeout begins with the first byte, because "dmt backup --stdout" verifies the
-whole backup before it writes any.
+With --stdin, or "-" as FILE, the backup is read from a pipe. A truncated stream is always
+rejected. --stall-timeout begins with the first byte, because "dmt backup --stdout"
+verifies the whole backup before it writes any.
 
 FILE may be group-0/state.db in the directory of a stopped member; the writes that are
 only in that member's log are then restored too. With --accept-damage, restore keeps
-everything readable of a corrupt FILE, and lists the lost metrics and time spans. FILE itself
+everything readable of a corrupt FILE, and lists the lost metrics and time spans. FILE
 is never changed. For other programs, use --json or -o csv; DMT_OUTPUT has no effect.
 
 The log clock jumps from the time of the backup to the present. Data that is then past

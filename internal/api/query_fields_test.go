@@ -83,20 +83,20 @@ var queryRequestTypes = []queryRequestType{
 	{name: "ReadRequest", send: sendAsPart},
 	{
 		name: "OutliersRequest", send: sendAsOutliers, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
-		ignored:   "Zone Quarantined Method",
+		rejected:  "Hours Except Quarantined Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
+		ignored:   "Zone Method",
 		ignoredIn: []string{"client.Outliers", "window.OutliersQuery"},
 	},
 	{
 		name: "ExplainRequest", send: sendAsExplain, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except ByNode ByWeekday ByHour GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
-		ignored:   "Zone Quarantined Align Method",
+		rejected:  "Hours Except Quarantined ByNode ByWeekday ByHour GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
+		ignored:   "Zone Align Method",
 		ignoredIn: []string{"client.Explain", "window.ExplainQuery"},
 	},
 	{
 		name: "SketchesRequest", send: sendAsSketches, sendsPeriodAsSpan: true,
-		rejected: "Hours Except",
-		ignored:  "Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Zone Range Quarantined Method Counts Stats Edges Bins BinScale Closed OnlySeries",
+		rejected: "Hours Except Quarantined",
+		ignored:  "Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Zone Range Method Counts Stats Edges Bins BinScale Closed OnlySeries",
 		usedIn:   []string{"client.Sketches"},
 	},
 }

@@ -39,6 +39,9 @@ func SketchesToProto(query window.Query, now time.Time) (*dmtv1.SketchesRequest,
 		field := CalendarField(q)
 		return nil, &window.InputError{Field: field, Reason: ReasonConflict, Message: "does not apply to an export, whose window has no gaps"}
 	}
+	if query.Quarantined {
+		return nil, &window.InputError{Field: "quarantined", Reason: ReasonConflict, Message: "does not apply to an export: release the values first"}
+	}
 	return &dmtv1.SketchesRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(),
 		Read: q.GetRead(), Align: q.GetAlign(), MaxStaleness: q.GetMaxStaleness(), Exclude: q.GetExclude(), Offset: q.GetOffset(),
