@@ -50,7 +50,7 @@ func (c *Client) Quarantine(ctx context.Context, q Quarantine) (*Quarantined, er
 
 // Release makes the selected values visible again, whichever quarantine covers them. The fleet rows
 // are rebuilt from the node rows, and may lose time resolution where fine node rows have expired.
-// The result lists such spans in Lost.
+// That needs AllowCoarsening, and the result lists such spans in Lost.
 func (c *Client) Release(ctx context.Context, q Quarantine) (*Quarantined, error) {
 	return c.sendQuarantineRequest(ctx, q, clienthook.Release)
 }
@@ -75,19 +75,18 @@ func (c internalClient) Quarantine(ctx context.Context, r clienthook.Removal) (r
 func newQuarantineRequest(r clienthook.Removal, d *dmtv1.DeleteRequest) *dmtv1.QuarantineRequest {
 	return &dmtv1.QuarantineRequest{
 		Metric: d.Metric, Nodes: d.Nodes, NodeSyntax: d.NodeSyntax,
-		Last: d.Last, From: d.From, To: d.To, Align: d.Align,
+		Last: d.Last, From: d.From, To: d.To, Align: d.Align, AllowCoarsening: d.AllowCoarsening,
 		Release: r.Kind == clienthook.Release, Reason: r.Reason, By: r.By,
 	}
 }
 
-func (c internalClient) PlanRemoval(ctx context.Context, r clienthook.Removal) (window.Span, error) {
-	var res *dmtv1.PlanRemovalResponse
-	_, err := c.sendRemoval(ctx, Deletion(r.Deletion), func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *dmtv1.NodeMatches, err error) {
+func (c internalClient) PlanRemoval(ctx context.Context, r clienthook.Removal) (res *dmtv1.PlanRemovalResponse, err error) {
+	_, err = c.sendRemoval(ctx, Deletion(r.Deletion), func(ctx context.Context, d *dmtv1.DeleteRequest) (_ *dmtv1.NodeMatches, err error) {
 		request := &dmtv1.PlanRemovalRequest{Request: newQuarantineRequest(r, d), Delete: r.Kind == clienthook.Delete}
 		res, err = callUnary(ctx, c.Client, (*member).PlanRemoval, request)
 		return nil, err
 	})
-	return api.OpenSpanFromProto(res.GetFrom(), res.GetTo()), err
+	return res, err
 }
 
 // Quarantines lists the quarantine rules in force and the most recently ended ones, in order of

@@ -84,9 +84,9 @@ func (db *DB) MatchLabelSets(ctx context.Context, sel window.Selector) (window.L
 	return runListing(ctx, db, f, func(l *listingEvaluator) (window.LabelSetMatch, error) { return l.matchLabelSets(sel) })
 }
 
-// Older reports whether any node selected by d ever had a value before t. It returns false if a retention
-// rule has expired all such values.
-func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
+// Older reports whether any node selected by d has had values that reach into a span, whose node rows may
+// have expired. It returns false if a retention rule has expired all such values.
+func (db *DB) Older(ctx context.Context, d *Deletion, span window.Span) (bool, error) {
 	nodes, err := window.CompileNodes(d.Nodes)
 	if err != nil {
 		return false, err
@@ -94,7 +94,7 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 	db.mu.RLock()
 	ruleCutoff := db.appliedState.ruleCutoff(d.Metric)
 	db.mu.RUnlock()
-	if t <= ruleCutoff {
+	if span.To <= ruleCutoff {
 		return false, nil
 	}
 
@@ -106,7 +106,7 @@ func (db *DB) Older(ctx context.Context, d *Deletion, t int64) (bool, error) {
 		return false, err
 	}
 	defer v.close()
-	return v.hadValueBefore(ctx, nodes, t)
+	return v.hadValuesIn(ctx, nodes, span)
 }
 
 // ContinueRemovals plans the steps of the deletes, quarantines and releases that were applied with

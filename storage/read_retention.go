@@ -7,14 +7,14 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// hadValueBefore reports whether a selected metric ever had a value of one of the nodes before t.
-func (v *view) hadValueBefore(ctx context.Context, nodes window.NodeMatcher, t int64) (bool, error) {
+// hadValuesIn reports whether a selected metric ever had a value of one of the nodes before t.
+func (v *view) hadValuesIn(ctx context.Context, nodes window.NodeMatcher, span window.Span) (bool, error) {
 	selected := v.selectNodes(nodes)
 	return wasFound(v.guard(func() error {
-		return v.selection.selected.eachIn(window.Span{From: window.MinTime, To: t}, nil, forEachMetric(func(m *metric) error {
+		return v.selection.selected.eachIn(span, nil, forEachMetric(func(m *metric) error {
 			isOlder := false
 			err := v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
-				isOlder = isOlder || values.From < t && selected.has(node)
+				isOlder = isOlder || values.Overlaps(span) && selected.has(node)
 			})
 			if isOlder && err == nil {
 				return errFound

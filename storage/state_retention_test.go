@@ -201,7 +201,7 @@ func TestRetentionRule_KeepsQuarantinesAndRecordsNoDelete(t *testing.T) {
 
 	// A command for all time need not mention the expired values.
 	span, _ := f.DeletableOf(hidden.Metric, allTime)
-	if older, err := f.Older(ctx, &Deletion{Metric: hidden.Metric}, span.From); older || err != nil {
+	if older, err := f.Older(ctx, &Deletion{Metric: hidden.Metric}, window.Span{From: window.MinTime, To: span.From}); older || err != nil {
 		t.Errorf("Older = %v, %v, want false", older, err)
 	}
 

@@ -53,6 +53,9 @@ const (
 	ReasonUnknown    = "unknown"     // a word that is not one of the allowed ones
 	ReasonNotAligned = "not_aligned" // a time that is not on a bucket boundary
 	ReasonNotFinite  = "not_finite"  // NaN or an infinity
+
+	ReasonSparesNothing = "spares_nothing" // a removal whose selector has an exception that no label set falls under
+	ReasonCoarsens      = "coarsens"       // a removal that would lower the resolution of other values
 )
 
 // InputError describes invalid input. It is always used as a pointer.

@@ -17,19 +17,19 @@ type confirmFlags struct {
 	dryRun    bool
 	maxValues uint64 // applies only if hasMaxValues returns true
 
-	cmd                 *cobra.Command
-	hasNotedOlderValues bool
+	cmd *cobra.Command
 }
 
 // windowFlagNames are the flags whose omission widens a window.
 var windowFlagNames = []string{"last", "from", "to"}
 
 // addFlags must follow the declaration of the window flags.
-func (c *confirmFlags) addFlags(cmd *cobra.Command) {
+func (c *confirmFlags) addFlags(cmd *cobra.Command, allowCoarsening *bool) {
 	c.cmd = cmd
 	flags := cmd.Flags()
 	flags.BoolVar(&c.yes, "yes", false, "skip the confirmation prompt")
 	flags.BoolVar(&c.dryRun, "dry-run", false, "show the selected window, values, label sets and nodes without changing anything")
+	flags.BoolVar(allowCoarsening, "allow-coarsening", false, "accept that the older history of all nodes permanently loses resolution")
 	flags.Uint64Var(&c.maxValues, "max-values", 0, "change nothing if more than this `number` of values is selected, or they cannot be counted")
 
 	for _, name := range windowFlagNames {
@@ -62,5 +62,12 @@ func (c *confirmFlags) resolveWindow(t *cli.Times, now time.Time) error {
 			return cli.BadFlagf(name, "is given twice, as %q and %q", given[0], given[1])
 		}
 	}
-	return t.ResolveRemovalTimes(now)
+
+	// A prompt shows the window in both zones.
+	if c.yes {
+		if err := t.RequireZones(now); err != nil {
+			return err
+		}
+	}
+	return t.ResolveTimes(now)
 }

@@ -32,6 +32,8 @@ func runProcess(progressInterval time.Duration) {
 	// which dmt uses for usage errors. The systemd units do not restart after that code.
 	debug.SetTraceback("crash")
 
+	cli.AdoptPOSIXZone()
+
 	// The first signal starts a clean shutdown and removes the handler, so a second signal kills
 	// the process immediately.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

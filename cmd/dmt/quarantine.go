@@ -41,7 +41,8 @@ also those that appear later.
 Give a start with --from. Older values are kept only in wider buckets for single nodes,
 and hiding them permanently lowers the resolution of all nodes to those buckets. A release
 does not undo that. The prompt and --dry-run name such spans, and show the label sets, the
-window and the number of values. Scripts can set a limit with --max-values.
+window and the number of values. With --yes, such a loss needs --allow-coarsening. Scripts
+can set a limit with --max-values.
 
 --node and the window flags select the values, as in "dmt delete". Without --to or
 --last, the quarantine stays open-ended. Without METRIC, the command lists the active
@@ -81,7 +82,7 @@ func (a *quarantineArgs) addFlags(cmd *cobra.Command) {
 	querycmd.AlignFlag(cmd, &r.Align, "", "strict", "outward")
 	f.StringVar(&r.Reason, "reason", "", "`reason` to show in the quarantine list")
 	f.StringVar(&r.By, "by", "", "`user` to show in the quarantine list (default: the current user)")
-	a.confirmFlags.addFlags(cmd)
+	a.confirmFlags.addFlags(cmd, &r.AllowCoarsening)
 	a.RequestFlags.Flags(cmd)
 }
 
@@ -108,7 +109,7 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 	if r.GetRelease() {
 		command.kind = clienthook.Release
 	}
-	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, command); !proceed {
+	if proceed, err := a.confirm(ctx, s, &a.RequestFlags, &command); !proceed {
 		return err
 	}
 
@@ -127,7 +128,6 @@ func runQuarantine(ctx context.Context, s cli.Streams, a *quarantineArgs) error 
 		case done.GetUnchanged():
 			cli.Notef(s.Err, "the selected values were already quarantined")
 		}
-		a.noteOlderValues(s, &a.Output, command, api.TimeOrZero(done.GetFrom()).Unix())
 		return printAffectedCounts(s, &a.Output, "done", q.Metric, done, matches)
 	}
 	return a.WithClient(ctx, func(_ context.Context, c *client.Client) error {

@@ -18,6 +18,10 @@ without them, all are released. The rest of the quarantine stays active. Releasi
 values that are not quarantined has no effect. METRIC may be a selector, such as
 'latency_us{*}'. The prompt, --dry-run and --max-values work as in "dmt quarantine".
 
+Values that have aged in the quarantine return in wider buckets, which permanently lowers
+the resolution of all nodes for that time. With --yes, that needs --allow-coarsening. A
+release with a later --from avoids it, and leaves the older values hidden.
+
 "dmt quarantine" lists nodes as patterns. To pass one to --node as listed, add
 --node-syntax pattern.
 

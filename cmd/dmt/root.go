@@ -129,11 +129,7 @@ A Go program calls AddValue and EstimateMedian; "dmt demo" shows a whole cluster
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		PersistentPreRunE: func(cmd *cobra.Command, args []string) error {
-			if err := cli.ApplyDefaults(cmd, args, s.Err); err != nil {
-				return err
-			}
-			cli.WarnOfUnknownTZ(cmd, s.Err)
-			return nil
+			return cli.ApplyDefaults(cmd, args, s.Err)
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}

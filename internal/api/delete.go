@@ -19,6 +19,8 @@ type Deletion struct {
 	// Span may be relative or absolute; the zero Span is all time.
 	Span  window.Span
 	Align window.Align
+
+	AllowCoarsening bool
 }
 
 // DeletionFromProto validates and converts a DeleteRequest. The returned selector is canonical, and
@@ -51,12 +53,13 @@ type selectionRequest interface {
 	GetFrom() string
 	GetTo() string
 	GetAlign() string
+	GetAllowCoarsening() bool
 }
 
 // selectionFromProto validates and converts the metric, nodes and span of a request. all reports
 // whether the request selects every node.
 func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool, err error) {
-	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict}
+	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict, AllowCoarsening: r.GetAllowCoarsening()}
 	if d.Metric, err = CanonicalSelector(r.GetMetric()); err != nil {
 		return Deletion{}, false, err
 	}
@@ -68,9 +71,6 @@ func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool
 	}
 	if d.Span, err = ParseSpan(r.GetLast(), r.GetFrom(), r.GetTo(), now, time.UTC); err != nil {
 		return Deletion{}, false, err
-	}
-	if slip := FindWindowSlip(r.GetFrom(), r.GetTo(), now, time.UTC); slip != nil {
-		return Deletion{}, false, slip.Err
 	}
 
 	_, relative := d.Span.Relative()

@@ -178,6 +178,8 @@ func (w *jsonValidator) checkField(f protoreflect.FieldDescriptor) error {
 	switch {
 	case err != nil:
 		return err
+	case isRemovalBound(f) && (token == "" || token == json.Delim('[') && !w.dec.More()):
+		return w.errorf(ReasonEmpty, "is empty; give a value, or omit the field to select without this limit")
 	case f.IsList() && token == json.Delim('['):
 		return w.checkList(f)
 	case f.IsList():
@@ -188,6 +190,13 @@ func (w *jsonValidator) checkField(f protoreflect.FieldDescriptor) error {
 		return w.typeError(token, "an object")
 	}
 	return w.checkValue(token, f)
+}
+
+// isRemovalBound reports whether a field limits a delete, quarantine or release. A decoded message does not show
+// that such a field was empty, as it is after a slip with an unset variable, and would select everything.
+func isRemovalBound(f protoreflect.FieldDescriptor) bool {
+	message, name := f.ContainingMessage().Name(), f.Name()
+	return (message == "DeleteRequest" || message == "QuarantineRequest") && (name == "nodes" || name == "last" || name == "from" || name == "to")
 }
 
 // countElement counts one element of a list or a map against the limit.

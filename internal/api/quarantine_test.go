@@ -2,6 +2,7 @@ package api
 
 import (
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -14,7 +15,6 @@ import (
 
 func TestGolden_Quarantine(t *testing.T) {
 	at := func(s int64) *timestamppb.Timestamp { return &timestamppb.Timestamp{Seconds: 1795428000 + s} }
-	checkGolden(t, "quarantine_request.json", &dmtv1.QuarantineRequest{Metric: "latency_us", Nodes: []string{"web-7"}, From: "2026-11-23T10:00:00Z", Reason: "fan is dead", By: "eve"})
 	checkGolden(t, "quarantine_response.json", &dmtv1.QuarantineResponse{
 		From: at(0), Values: 120, Rows: 12, Nodes: 1, Lost: []*dmtv1.LostResolution{{From: at(0), To: at(600), Width: "10m"}}, AppliedIndex: 4711,
 	})
@@ -53,5 +53,21 @@ func TestQuery_Quarantined(t *testing.T) {
 	a, err := AnswerFromProto(&dmtv1.QueryResponse{Metric: "m", Quarantines: proto.Int32(3)})
 	if err != nil || a.Quarantines != 3 {
 		t.Errorf("a response with 3 quarantines decodes to %+v, %v", a, err)
+	}
+}
+
+// An unset variable in a script must not widen a removal.
+func TestUnmarshalJSON_RejectsAnEmptyBoundOfARemoval(t *testing.T) {
+	for field, empty := range map[string]string{"nodes": "[]", "last": `""`, "from": `""`, "to": `""`} {
+		body := fmt.Sprintf(`{"metric":"m",%q:%s}`, field, empty)
+		for _, m := range []proto.Message{new(dmtv1.DeleteRequest), new(dmtv1.QuarantineRequest)} {
+			err := UnmarshalJSON([]byte(body), m)
+			if in, ok := errors.AsType[*window.InputError](err); !ok || in.Field != field || in.Reason != window.ReasonEmpty {
+				t.Errorf("UnmarshalJSON(%s) into %T = %v, want an error for the empty field", body, m, err)
+			}
+		}
+		if err := UnmarshalJSON([]byte(body), new(dmtv1.QueryRequest)); err != nil {
+			t.Errorf("UnmarshalJSON(%s) into a query = %v, want no error", body, err)
+		}
 	}
 }

@@ -107,7 +107,7 @@ func ReadFromProto(read, maxStaleness string) (window.Read, time.Duration, error
 }
 
 // ParseSpan parses the three time fields of a query. Times that specify no zone are interpreted
-// in zone. It rejects a WindowSlip only if no request may have it.
+// in zone. It also applies CheckWindowSlips.
 func ParseSpan(last, from, to string, now time.Time, zone *time.Location) (window.Span, error) {
 	if last != "" && from != "" {
 		return window.Span{}, &window.InputError{Field: "last", Reason: window.ReasonConflict, Message: "cannot be combined with from"}
@@ -119,8 +119,8 @@ func ParseSpan(last, from, to string, now time.Time, zone *time.Location) (windo
 	if from == "" && to == "" {
 		return window.All(), nil
 	}
-	if slip := FindWindowSlip(from, to, now, zone); slip != nil && slip.RejectsReads {
-		return window.Span{}, slip.Err
+	if slip := CheckWindowSlips(from, to, now, zone); slip != nil {
+		return window.Span{}, slip
 	}
 
 	first, end := time.Unix(window.MinTime, 0), time.Unix(now.Unix()+1, 0) // include the current second

@@ -9,33 +9,24 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// WindowSlip is a way of writing a window that probably selects far more time than was meant. Reads warn of
-// it, and deletes, quarantines and releases reject it.
-type WindowSlip struct {
-	Err *window.InputError // for the field "from" or "to"; it has the spelling that was probably meant
-
-	// RejectsReads is set if no request may have the window.
-	RejectsReads bool
-}
-
 // endOf1973 is later than every number that reads as a date alone. A window that ends before it is taken at its word.
 var endOf1973 = time.Date(1974, time.January, 1, 0, 0, 0, 0, time.UTC)
 
-// FindWindowSlip examines the two ends of a window as they were typed. Times without a zone are in zone, and
-// either end may be empty. It returns nil if there is no slip, or if a time is invalid.
-func FindWindowSlip(from, to string, now time.Time, zone *time.Location) *WindowSlip {
+// CheckWindowSlips rejects a way of writing a window that probably selects far more time than was meant. The error is
+// for the field "from" or "to", and has the probable spelling. Times without a zone are in zone, and either end may be
+// empty. An invalid time is left to its parser.
+func CheckWindowSlips(from, to string, now time.Time, zone *time.Location) *window.InputError {
 	start, startForm, startErr := timetext.Read(cmp.Or(from, "now"), now, zone)
 	end, endForm, endErr := timetext.Read(cmp.Or(to, "now"), now, zone)
 	if startErr != nil || endErr != nil {
 		return nil
 	}
 
-	hasClock := startForm == timetext.Zoned || startForm == timetext.Local
-	hasDate := hasClock || startForm == timetext.Date || startForm == timetext.Unix && start.Year() >= 1990
+	hasDate := startForm == timetext.Zoned || startForm == timetext.Local || startForm == timetext.Date || startForm == timetext.Unix && start.Year() >= 1990
 
 	switch {
 	case hasDate && endForm == timetext.Clock && end.Sub(start) >= 24*time.Hour:
-		return &WindowSlip{Err: endWithoutDateError(to, start, end, startForm), RejectsReads: hasClock}
+		return endWithoutDateError(to, start, end, startForm)
 
 	case !end.After(endOf1973):
 		return nil
@@ -45,19 +36,15 @@ func FindWindowSlip(from, to string, now time.Time, zone *time.Location) *Window
 		if err != nil { // too long for an age
 			age = time.Hour
 		}
-		return &WindowSlip{Err: unixTimeError("from", from, start, "for an age, add a unit, as in -"+window.FormatDuration(age))}
+		return unixTimeError("from", from, start, "for an age, add a unit, as in -"+window.FormatDuration(age))
 	}
 
 	// An end that reads as a time over two days ahead, such as 20991231235959, stands for an open one.
-	err := cmp.Or(
+	return cmp.Or(
 		numberAsDateError("from", from, start, compactDay, "200601", "2006.1", "2006"),
 		numberAsTimeError("from", from, start, now, time.Date(2099, time.December, 31, 23, 59, 59, 0, time.UTC)),
 		numberAsTimeError("to", to, end, now, now.Add(48*time.Hour)),
 	)
-	if err != nil {
-		return &WindowSlip{Err: err}
-	}
-	return nil
 }
 
 // endWithoutDateError suggests the first time after the start at which the clocks show the text to.
@@ -131,21 +118,4 @@ func ReadAt(text string, now time.Time, zone *time.Location) (time.Time, error) 
 		return time.Time{}, err
 	}
 	return at, nil
-}
-
-// WindowWarnings returns the warning of a slip in the fields PREFIXfrom and PREFIXto of a request, whose field "tz"
-// is given. An invalid request has none.
-func WindowWarnings(prefix, from, to, tz string, now time.Time) []string {
-	if from == "" && to == "" {
-		return nil
-	}
-
-	zone, err := LoadZone(tz)
-	if err != nil {
-		return nil
-	}
-	if slip := FindWindowSlip(from, to, now, zone); slip != nil && !slip.RejectsReads {
-		return []string{prefix + slip.Err.Field + ": " + slip.Err.Message}
-	}
-	return nil
 }

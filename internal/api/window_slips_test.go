@@ -11,18 +11,16 @@ import (
 )
 
 // The time is 2026-05-10T12:00:00Z.
-func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
-	const accepted, warned, rejected = "accepted", "warned of", "rejected"
+func TestCheckWindowSlips_DecidesForReadsAndRemovals(t *testing.T) {
+	const accepted, rejected = "accepted", "rejected"
 
 	f := func(from, to, tz, want, meant string) {
 		t.Helper()
 
 		read := &dmtv1.QueryRequest{Metric: "m", From: from, To: to, Tz: tz}
-		got, text := accepted, strings.Join(RequestWarnings(read, spanTestNow), "; ")
+		got, text := accepted, ""
 		if _, err := QueryFromProto(read, spanTestNow); err != nil {
 			got, text = rejected, err.Error()
-		} else if text != "" {
-			got = warned
 		}
 		if got != want || !strings.HasSuffix(text, meant) {
 			t.Errorf("a read from %q to %q in %q is %s (%s), want %s with %q", from, to, tz, got, text, want, meant)
@@ -52,8 +50,8 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 	f("2026-05-09 22:00", "06:00", "", accepted, "")
 	f("2026-05-10 01:00", "02:00", "", accepted, "")
 	f("2026-05-10 01:00", "02:00", "+13:00", rejected, "2026-05-10T02:00") // where it is 11 May
-	f("2026-04-13", "16:00", "", warned, "2026-04-13T16:00")
-	f("2026-05-09", "00:00", "", warned, "2026-05-10T00:00")
+	f("2026-04-13", "16:00", "", rejected, "2026-04-13T16:00")
+	f("2026-05-09", "00:00", "", rejected, "2026-05-10T00:00")
 	f("2026-05-10", "23:59:59", "", accepted, "")
 	for _, from := range []string{"14:00", "yesterday", "30d", "now-3d", "0", "631151999"} {
 		f(from, "16:00", "", accepted, "")
@@ -63,28 +61,28 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 
 	// A Unix time since 1990 is like a bare date.
 	for _, from := range []string{"1776088800", "1776088800.5", "1776088800000", "1776088800000000000"} { // 2026-04-13T14:00Z
-		f(from, "16:00", "", warned, "2026-04-13T16:00")
+		f(from, "16:00", "", rejected, "2026-04-13T16:00")
 	}
-	f("1776088800", "16:00", "+13:00", warned, "2026-04-14T16:00")
-	f("1776088800", "16:00", "+05:30", warned, "2026-04-14T16:00") // where it is 19:30
-	f("1776088800", "13:00", "-05:00", warned, "2026-04-13T13:00") // where it is 09:00
-	f("631152000", "16:00", "", warned, "1990-01-01T16:00")
-	f("1778342400", "16:00", "", warned, "2026-05-10T16:00") // 24 hours
+	f("1776088800", "16:00", "+13:00", rejected, "2026-04-14T16:00")
+	f("1776088800", "16:00", "+05:30", rejected, "2026-04-14T16:00") // where it is 19:30
+	f("1776088800", "13:00", "-05:00", rejected, "2026-04-13T13:00") // where it is 09:00
+	f("631152000", "16:00", "", rejected, "1990-01-01T16:00")
+	f("1778342400", "16:00", "", rejected, "2026-05-10T16:00") // 24 hours
 	f("1778342401", "16:00", "", accepted, "")
 
 	// A number that looks like a day with a time.
-	f("", "2026042010", "", warned, "2026-04-20T10:00:00")
-	f("", "202604201030", "", warned, "2026-04-20T10:30:00")
-	f("", "20260420103015", "", warned, "2026-04-20T10:30:15")
-	f("", "20260420103015.250", "", warned, "2026-04-20T10:30:15")
-	f("2026-04-01", "20260420103015", "Asia/Tokyo", warned, "2026-04-20T10:30:15")
-	f("", "19900101000000", "", warned, "1990-01-01T00:00:00")
-	f("", "20260512120000", "", warned, "2026-05-12T12:00:00")
-	f("202604201030", "", "", warned, "2026-04-20T10:30:00")
-	f("202604201030", "16:00", "", warned, "2026-04-20T10:30:00")
-	f("2026042010", "9999999999", "", warned, "2026-04-20T10:00:00")
-	f("199001010000", "", "", warned, "1990-01-01T00:00:00")
-	f("20991231235959", "9999-01-01", "", warned, "2099-12-31T23:59:59")
+	f("", "2026042010", "", rejected, "2026-04-20T10:00:00")
+	f("", "202604201030", "", rejected, "2026-04-20T10:30:00")
+	f("", "20260420103015", "", rejected, "2026-04-20T10:30:15")
+	f("", "20260420103015.250", "", rejected, "2026-04-20T10:30:15")
+	f("2026-04-01", "20260420103015", "Asia/Tokyo", rejected, "2026-04-20T10:30:15")
+	f("", "19900101000000", "", rejected, "1990-01-01T00:00:00")
+	f("", "20260512120000", "", rejected, "2026-05-12T12:00:00")
+	f("202604201030", "", "", rejected, "2026-04-20T10:30:00")
+	f("202604201030", "16:00", "", rejected, "2026-04-20T10:30:00")
+	f("2026042010", "9999999999", "", rejected, "2026-04-20T10:00:00")
+	f("199001010000", "", "", rejected, "1990-01-01T00:00:00")
+	f("20991231235959", "9999-01-01", "", rejected, "2099-12-31T23:59:59")
 	f("21000101000000", "9999-01-01", "", accepted, "")
 	f("198912312359", "", "", accepted, "")
 	f("202604201", "", "", accepted, "")
@@ -97,16 +95,16 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 	f("3600", "20991231235959", "", accepted, "")
 
 	// A number that looks like a date.
-	f("20260420", "", "", warned, "2026-04-20")
-	f("20260420", "2026-04-21", "Asia/Tokyo", warned, "2026-04-20")
-	f("202604", "now", "", warned, "2026-04-01")
-	f("2026.04", "", "", warned, "2026-04-01")
-	f("1990", "", "", warned, "1990-01-01")
-	f("20991231", "16:00", "", warned, "2099-12-31")
-	f("-3600", "", "", warned, "-1h")
-	f("-0.5", "", "", warned, "-500ms")
-	f("-62135596800", "", "", warned, "-1h")
-	f("2026", "1974-01-01T00:00:01Z", "", warned, "2026-01-01")
+	f("20260420", "", "", rejected, "2026-04-20")
+	f("20260420", "2026-04-21", "Asia/Tokyo", rejected, "2026-04-20")
+	f("202604", "now", "", rejected, "2026-04-01")
+	f("2026.04", "", "", rejected, "2026-04-01")
+	f("1990", "", "", rejected, "1990-01-01")
+	f("20991231", "16:00", "", rejected, "2099-12-31")
+	f("-3600", "", "", rejected, "-1h")
+	f("-0.5", "", "", rejected, "-500ms")
+	f("-62135596800", "", "", rejected, "-1h")
+	f("2026", "1974-01-01T00:00:01Z", "", rejected, "2026-01-01")
 	f("2026", "1974-01-01", "", accepted, "")
 	f("20260420", "20260421", "", accepted, "")
 	f("-3600", "3600", "", accepted, "")
@@ -116,14 +114,14 @@ func TestFindWindowSlip_DecidesForReadsAndRemovals(t *testing.T) {
 }
 
 // As a Unix time, 2026042010 is in 2034. It is no slip once that time is at most a year ahead.
-func TestFindWindowSlip_TakesALikelyUnixTimeAtItsWord(t *testing.T) {
+func TestCheckWindowSlips_TakesALikelyUnixTimeAtItsWord(t *testing.T) {
 	const number = "2026042010"
 	yearBefore := time.Unix(2026042010, 0).UTC().AddDate(-1, 0, 0)
 
 	for now, want := range map[time.Time]bool{yearBefore.Add(-time.Second): true, yearBefore: false, yearBefore.AddDate(20, 0, 0): false} {
 		for _, ends := range [][2]string{{number, ""}, {"", number}} {
-			if slip := FindWindowSlip(ends[0], ends[1], now, time.UTC); (slip != nil) != want {
-				t.Errorf("FindWindowSlip(%q, %q) at %v = %v, want a slip: %t", ends[0], ends[1], now, slip, want)
+			if slip := CheckWindowSlips(ends[0], ends[1], now, time.UTC); (slip != nil) != want {
+				t.Errorf("CheckWindowSlips(%q, %q) at %v = %v, want a slip: %t", ends[0], ends[1], now, slip, want)
 			}
 		}
 	}

@@ -20,11 +20,11 @@ func TestWindowSlips_ReachEveryRoute(t *testing.T) {
 				t.Errorf("%s with %s = %d %s, want %d and %s", method, fields, status, body, wantStatus, want)
 			}
 		}
-		page := func(path, from, to string, wantStatus int) {
+		page := func(path, from, to string) {
 			t.Helper()
 			path += "&" + url.Values{"from": {from}, "to": {to}}.Encode()
-			if status, body := c.get(path); status != wantStatus || strings.Count(body, "write the date too") != 1 {
-				t.Errorf("GET %s = %d, want %d and the advice once:\n%s", path, status, wantStatus, body)
+			if status, body := c.get(path); status != 400 || strings.Count(body, "write the date too") != 1 {
+				t.Errorf("GET %s = %d, want 400 and the advice once:\n%s", path, status, body)
 			}
 		}
 
@@ -35,20 +35,20 @@ func TestWindowSlips_ReachEveryRoute(t *testing.T) {
 			noDashes  = `"to":"20260216090000"`
 		)
 		for _, method := range []string{"Query", "QueryStream", "Outliers", "Sketches", "Explain"} {
-			f(method, lat+bareDate, 200, "as in 2026-03-02T16:00")
+			f(method, lat+bareDate, 400, "as in 2026-03-02T16:00")
 			f(method, lat+withClock, 400, "as in 2026-02-16T16:00")
-			f(method, lat+`"last":"1h",`+noDashes, 200, "write 2026-02-16T09:00:00")
+			f(method, lat+`"last":"1h",`+noDashes, 400, "write 2026-02-16T09:00:00")
 		}
-		f("Changes", bareDate, 200, "as in 2026-03-02T16:00")
+		f("Changes", bareDate, 400, "as in 2026-03-02T16:00")
 		f("Changes", withClock, 400, "as in 2026-02-16T16:00")
-		f("Explain", lat+`"last":"1d","base_from":"2026","base_to":"2026-02-01"`, 200, `"base_from: `)
-		f("Query", lat+`"from":20260201`, 200, "write 2026-02-01")
-		f("Query", lat+`"to":20260216090000`, 200, "write 2026-02-16T09:00:00")
+		f("Explain", lat+`"last":"1d","base_from":"2026","base_to":"2026-02-01"`, 400, `"base_from: `)
+		f("Query", lat+`"from":20260201`, 400, "write 2026-02-01")
+		f("Query", lat+`"to":20260216090000`, 400, "write 2026-02-16T09:00:00")
 		f("AddValues", lat+`"node":"web-1","values":[1],"at":20260201`, 400, "write 2026-02-01")
 
 		for _, path := range []string{"/metric?metric=lat", "/explain?metric=lat&quantile=0.5"} {
-			page(path, "2026-02-16", "16:00", 200)
-			page(path, "2026-02-16 09:00", "16:00", 400)
+			page(path, "2026-02-16", "16:00")
+			page(path, "2026-02-16 09:00", "16:00")
 		}
 
 		for _, method := range []string{"Delete", "Quarantine"} {
@@ -72,11 +72,13 @@ func TestPlanRemoval_HasTheSpanOrTheErrorOfTheCommand(t *testing.T) {
 		}
 
 		const tenMinutes = `"metric":"lat","from":"2026-01-15T10:00Z","to":"2026-01-15T10:10Z"`
-		f(`"request":{`+tenMinutes+`,"align":"outward"}`, 200, `{"from":"2026-01-15T10:00:00Z","to":"2026-01-15T11:00:00Z"}`)
+		f(`"request":{`+tenMinutes+`,"align":"outward"}`, 400, `"reason":"coarsens"`)
+		f(`"request":{`+tenMinutes+`,"align":"outward","allow_coarsening":true}`, 200,
+			`{"from":"2026-01-15T10:00:00Z","to":"2026-01-15T11:00:00Z","lost":[{"from":"2026-01-15T10:00:00Z","to":"2026-01-15T11:00:00Z","width":"1h"}]}`)
 		f(`"request":{`+tenMinutes+`},"delete":true`, 400, "can be deleted")
 		f(`"request":{`+tenMinutes+`,"release":true}`, 400, "can be released")
-		f(`"request":{"metric":"lat"},"delete":true`, 200, `{}`)
-		f(`"request":{"metric":"lat"}`, 200, `{"from":"2024-03-04T00:00:00Z"}`)
+		f(`"request":{"metric":"lat"},"delete":true`, 200, `{"lost":[]}`)
+		f(`"request":{"metric":"lat","allow_coarsening":true}`, 200, `{"from":"2024-03-04T00:00:00Z","lost"`)
 		f(``, 400, "metric")
 
 		// At the limit of quarantines, only a command that adds no rule passes.

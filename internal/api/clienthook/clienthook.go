@@ -74,8 +74,8 @@ type Client interface {
 	HandIn(context.Context, *dmtv1.Batch) (*dmtv1.BatchResult, error)
 	HandInStreams(context.Context, *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error)
 
-	// PlanRemoval returns the span that r would affect now, or its error.
-	PlanRemoval(ctx context.Context, r Removal) (window.Span, error)
+	// PlanRemoval returns the spans that r would affect and coarsen now, or its error.
+	PlanRemoval(ctx context.Context, r Removal) (*dmtv1.PlanRemovalResponse, error)
 
 	// These return the raw response and the Matches of a client.Deleted. Quarantine also runs a release.
 	Delete(context.Context, Deletion) (*dmtv1.DeleteResponse, []window.NodeMatch, error)
@@ -115,6 +115,8 @@ type Deletion struct {
 	NodeSyntax window.NodeSyntax
 	Span       window.Span
 	Outward    bool
+
+	AllowCoarsening bool
 }
 
 // Removal is a delete, quarantine or release.

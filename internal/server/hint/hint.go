@@ -114,7 +114,7 @@ func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, b
 
 		h.Query = c.omitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
 		h.Reason = UnmetConditions
-		h.Message = fmt.Sprintf("%s exists, and has %s", h.Query.Name, DescribeLabels(labels))
+		h.Message = fmt.Sprintf("%s exists, and has %s", h.Query.Name, translate.DescribeLabels(labels))
 		return h, len(h.Query.Omitted) > 0 && ctx.Err() == nil
 	}
 	return Hint{}, false
@@ -241,27 +241,4 @@ func excludesLabel(sel window.Selector, label string) bool {
 		return false
 	}
 	return !slices.ContainsFunc(metric.Labels(), func(l window.Label) bool { return l.Name == label })
-}
-
-// maxListedLabels limits the label names in a hint, to keep it readable.
-const maxListedLabels = 20
-
-// DescribeLabels returns a phrase such as "the labels job, route" for some stored label names.
-func DescribeLabels(stored []string) string {
-	var labels []string
-	for _, label := range stored {
-		labels = append(labels, strings.TrimPrefix(label, window.ResourcePrefix))
-	}
-	slices.Sort(labels)
-	labels = slices.Compact(labels)
-
-	switch rest := len(labels) - maxListedLabels; {
-	case len(labels) == 0:
-		return "no labels"
-	case len(labels) == 1:
-		return "the label " + labels[0]
-	case rest > 0:
-		return fmt.Sprintf("the labels %s and %d more", strings.Join(labels[:maxListedLabels], ", "), rest)
-	}
-	return "the labels " + strings.Join(labels, ", ")
 }

@@ -186,7 +186,7 @@ func (c Catalogue) warnOfUnusedGroups(ctx context.Context, q window.Query, now t
 		case translate.IsNodeLabel(label):
 			warnings = append(warnings, text+"for one result per node, use --by node (by=node in the API)")
 		default:
-			warnings = append(warnings, text+shell.Quote(open.Selector())+" has "+DescribeLabels(labels))
+			warnings = append(warnings, text+shell.Quote(open.Selector())+" has "+translate.DescribeLabels(labels))
 		}
 	}
 	return warnings

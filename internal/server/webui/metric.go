@@ -44,7 +44,6 @@ type metricView struct {
 	Name        string   // metric name without labels
 	Expiry      []string // the sentence on expired values, if any
 	Warnings    []string // of the results; see ConcernsSenders
-	Slips       []string // warnings about the way in which the window is written
 	StaleNotice string   // notice that the data may be stale
 	Partial     string   // the URL parameter of that name
 	PartialLink string   // the page without the unavailable clusters; empty unless these are the Problem
@@ -176,10 +175,6 @@ func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, e
 func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, form url.Values, err error) (*renderedPage, error) {
 	status := http.StatusOK
 	detail, _ := api.FromError(err) // nil for other errors
-
-	for _, prefix := range []string{"", "base_"} {
-		v.Slips = append(v.Slips, api.WindowWarnings(prefix, form.Get(prefix+"from"), form.Get(prefix+"to"), v.TZ, ui.Reader.Now())...)
-	}
 
 	reason := detail.GetReason()
 	if reason == api.ReasonClusterUnavailable || reason == api.ReasonClusterOutdated {

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -101,13 +100,13 @@ func (t *Times) ResolveTimes(now time.Time) error {
 	return err
 }
 
-// ResolveRemovalTimes is ResolveTimes for a delete, quarantine or release, where a warning would come too late. It
-// rejects every api.WindowSlip.
-func (t *Times) ResolveRemovalTimes(now time.Time) error {
-	if slip := api.FindWindowSlip(*t.from, *t.to, now, cmp.Or(t.zone, time.UTC)); slip != nil {
-		return slip.Err
+// RequireZones rejects a time without a zone if it would mean something else in the local zone. A command that changes
+// data calls it before ResolveTimes, whose warning would come too late.
+func (t *Times) RequireZones(now time.Time) error {
+	if doubt := t.describeZonelessTimes(now); doubt != "" {
+		return Usagef("%s; nothing was changed", doubt)
 	}
-	return t.ResolveTimes(now)
+	return nil
 }
 
 // ResolveQueryTimes is ResolveTimes for the flags of a query, which may include a calendar.
@@ -127,19 +126,20 @@ func (t *Times) resolve(now time.Time, usesCalendar bool) (*time.Location, error
 	case t.zone != nil:
 		zone = t.zone
 	case usesCalendar:
-		zone = time.Local
+		var err error
+		if zone, err = localZone(); err != nil {
+			return nil, err
+		}
 	default:
-		t.warnOfUTC(now)
+		if doubt := t.describeZonelessTimes(now); doubt != "" {
+			t.warnOnce(doubt)
+		}
 	}
 
 	// Absolute times no longer show a slip.
 	for _, given := range t.spans {
-		switch slip := api.FindWindowSlip(*given.from, *given.to, now, zone); {
-		case slip == nil:
-		case slip.RejectsReads:
-			return nil, window.InField(slip.Err, "--"+given.prefix+slip.Err.Field)
-		default:
-			t.warnOnce(given.prefix + slip.Err.Field + ": " + slip.Err.Message)
+		if slip := api.CheckWindowSlips(*given.from, *given.to, now, zone); slip != nil {
+			return nil, window.InField(slip, "--"+given.prefix+slip.Field)
 		}
 	}
 
@@ -163,8 +163,13 @@ func (t timeText) readAsUTC(now time.Time) (time.Time, bool) {
 	return at, err == nil && (form == timetext.Local || form == timetext.Date || form == timetext.Day || form == timetext.Clock)
 }
 
-// warnOfUTC prints one warning for all times that would mean something else in the local zone.
-func (t *Times) warnOfUTC(now time.Time) {
+// describeZonelessTimes returns one sentence on all times that would mean something else in the local zone, or "" if
+// there are none or --tz has settled it.
+func (t *Times) describeZonelessTimes(now time.Time) string {
+	if t.zone != nil {
+		return ""
+	}
+
 	var first string
 	var others []string
 
@@ -190,12 +195,13 @@ func (t *Times) warnOfUTC(now time.Time) {
 		}
 	}
 
+	if first == "" {
+		return ""
+	}
 	if len(others) > 0 {
 		first += "; likewise " + strings.Join(others, ", ")
 	}
-	if first != "" {
-		Notef(t.cmd.ErrOrStderr(), "warning: %s; choose with --tz local or --tz UTC", first)
-	}
+	return first + "; choose with --tz local or --tz UTC"
 }
 
 // ReadQuery parses a query request. Its calendar and its steps of whole days follow the zone in which its
@@ -223,16 +229,16 @@ func (t *Times) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, e
 	}
 
 	for _, warning := range api.CalendarWarnings(r, now, zone) {
-		t.warnOnce(warning)
+		t.warnOnce("--" + warning)
 	}
 	return q, nil
 }
 
-// warnOnce prints a warning that begins with the name of a flag. A command may read several queries.
+// warnOnce prints a warning unless it has already. A command may read several queries.
 func (t *Times) warnOnce(warning string) {
 	if !slices.Contains(t.warnings, warning) {
 		t.warnings = append(t.warnings, warning)
-		Notef(t.cmd.ErrOrStderr(), "warning: --%s", warning)
+		Notef(t.cmd.ErrOrStderr(), "warning: %s", warning)
 	}
 }
 

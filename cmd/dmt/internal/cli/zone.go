@@ -3,8 +3,6 @@ package cli
 import (
 	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,29 +17,46 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// meansUTC matches the values of TZ for which UTC is right: none, its name, and POSIX rules such as UTC0.
-var meansUTC = lazy.Regexp(`^:?(|UTC|[A-Za-z]{3,}[+-]?00?(:00)*)$`)
+// isTZUnread reports whether TZ is set, and Go has silently taken UTC for it.
+func isTZUnread() bool {
+	value := strings.TrimPrefix(os.Getenv("TZ"), ":")
+	return value != "" && value != "UTC" && time.Local.String() == "UTC"
+}
 
-// WarnOfUnknownTZ warns if TZ is set and Go cannot load it. Go then silently uses UTC as the local zone,
-// although other programs understand a POSIX rule such as JST-9.
-func WarnOfUnknownTZ(cmd *cobra.Command, stderr io.Writer) {
-	value := os.Getenv("TZ")
-	if meansUTC().MatchString(value) || time.Local.String() != "UTC" {
+// AdoptPOSIXZone makes a rule in TZ, such as JST-9, the local zone, as the C library does. It must be called before
+// any other goroutine uses the local zone.
+func AdoptPOSIXZone() {
+	if !isTZUnread() {
 		return
 	}
 
-	const effect = "cannot be loaded, so local times are in UTC; set TZ to a name like Asia/Tokyo"
-	if f := cmd.Flags().Lookup("log-format"); f != nil && f.Value.String() == "json" {
-		slog.New(slog.NewJSONHandler(stderr, nil)).Warn("TZ "+effect, "tz", value)
-		return
+	// Go reads such a rule only at the end of a zone file (RFC 9636). This one has an empty block of version 1, and then
+	// one unnamed zone, which applies if the rule is invalid.
+	rule := os.Getenv("TZ")
+	header := "TZif2" + strings.Repeat("\x00", 31)
+	file := header + strings.Repeat("\x00", 8) + header + "\x00\x00\x00\x01\x00\x00\x00\x01" + strings.Repeat("\x00", 7) + "\n" + rule + "\n"
+
+	zone, err := time.LoadLocationFromTZData(rule, []byte(file))
+	if err != nil {
+		return // localZone reports it
 	}
-	Notef(stderr, "warning: TZ=%.80q %s", value, effect)
+	if name, _ := time.Now().In(zone).Zone(); name != "" {
+		time.Local = zone
+	}
+}
+
+// localZone returns the local zone for reading times, or an error if it is unknown.
+func localZone() (*time.Location, error) {
+	if isTZUnread() {
+		return nil, Usagef("TZ=%.80q is not a time zone; set it to a name like Asia/Tokyo, or pass --tz", os.Getenv("TZ"))
+	}
+	return time.Local, nil
 }
 
 // ParseLocation returns the zone that --tz names.
 func ParseLocation(name string) (*time.Location, error) {
 	if name == "" || strings.EqualFold(name, "local") {
-		return time.Local, nil
+		return localZone()
 	}
 	l, err := api.LoadZone(name)
 	return l, window.InField(err, "--tz")

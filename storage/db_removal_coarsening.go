@@ -1,0 +1,140 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// FindCoarsening returns the spans in which a valid delete, quarantine or release would take finer buckets from
+// values that it does not delete, oldest first. It predicts Removed.Lost, but omits a loss that affects no value.
+// It knows only the first and last value of each other series, so it may also report a span in which they pause.
+func (db *DB) FindCoarsening(ctx context.Context, e *Entry) (lost []LostResolution, _ error) {
+	f := coarseningFinder{Deletion: e.Deletion}
+	if e.Kind == KindQuarantine {
+		f = coarseningFinder{Deletion: &e.Quarantine.Deletion, isQuarantine: !e.Quarantine.Release, isRelease: e.Quarantine.Release}
+	}
+	f.selector = parseSelector(window.Metric(f.Metric))
+
+	var err error
+	if f.nodes, err = window.CompileNodes(f.Nodes); err != nil {
+		return nil, err
+	}
+	if e.Kind == KindDelete && f.nodes.All() { // no fleet row is left to rebuild
+		return nil, nil
+	}
+
+	db.mu.RLock()
+	tiers, cutoffs := db.cluster.Tiers, db.appliedState.forName(f.selector.Name()).cutoffs
+	db.mu.RUnlock()
+
+	for tier := len(tiers) - 1; tier > 0; tier-- {
+		// Here this tier has the finest node rows, but the one before it still has fleet rows.
+		exposed := f.Span.Intersect(spanWhereTierIsFinest(cutoffs.nodeRows, tier))
+		exposed.From = max(exposed.From, cutoffs.fleetRows[tier-1])
+
+		taken, err := f.findTakenSpan(ctx, db, exposed, tiers[tier].Width)
+		if err != nil {
+			return nil, err
+		}
+		isLost, err := f.coarsensValues(ctx, db, taken, tier)
+		if err != nil {
+			return nil, err
+		}
+		if isLost {
+			lost = append(lost, LostResolution{taken, tiers[tier].Width})
+		}
+	}
+	return lost, nil
+}
+
+// coarseningFinder holds the command of DB.FindCoarsening. It is a delete if neither flag is set.
+type coarseningFinder struct {
+	*Deletion
+	isQuarantine, isRelease bool
+
+	selector window.Selector
+	nodes    window.NodeMatcher
+}
+
+// findTakenSpan returns the span from the first to the last value that the command takes within a span, whose node
+// rows have the given width.
+func (f *coarseningFinder) findTakenSpan(ctx context.Context, db *DB, within window.Span, width window.Width) (window.Span, error) {
+	if within.Empty() {
+		return window.Span{}, nil
+	}
+
+	// A step is one bucket, unless that would exceed the limit of a query.
+	bucketsPerStep := 1 + within.Seconds()/int64(width)/(window.MaxPoints/2)
+	q := window.Query{
+		Metric: window.Metric(f.Metric), Nodes: f.Nodes, NodeSyntax: window.PatternNodes, Quarantined: f.isRelease,
+		Span: within, Step: time.Duration(bucketsPerStep) * width.Duration(),
+	}
+	parts, err := db.QueryParts(ctx, q, evaluate.Form{PresenceOnly: true})
+	if errors.Is(err, window.ErrUnknownMetric) {
+		return window.Span{}, nil
+	}
+	if err != nil || len(parts.Results) == 0 {
+		return window.Span{}, err
+	}
+
+	first, last := parts.Results[0], parts.Results[len(parts.Results)-1]
+	return within.Intersect(window.Span{From: first.Span.From, To: last.Span.To}), nil
+}
+
+// coarsensValues reports whether any values still need the buckets that are finer than a tier in the taken span. It
+// examines all label sets of the name, because a query of several reads the coarsest buckets of any.
+func (f *coarseningFinder) coarsensValues(ctx context.Context, db *DB, taken window.Span, tier int) (bool, error) {
+	if taken.Empty() {
+		return false, nil
+	}
+	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(f.selector.Name()+"{*}")), false)
+	if errors.Is(err, window.ErrUnknownMetric) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	defer v.close()
+
+	// A release changes metrics whose values are hidden, and a quarantine needs its own buckets again at the release.
+	coarsensMetric, hasOtherValues := f.isRelease, f.isQuarantine
+
+	nodes := v.selectNodes(f.nodes)
+	examine := func(m *metric) error {
+		row, err := v.metricRow(m)
+		if err != nil {
+			return err
+		}
+		var fine []window.Span
+		for _, s := range v.newRowGrid(fleetRows, row.LowResolutionSpans).tierSpans() {
+			if span := s.span.Intersect(taken); s.tier < tier && !span.Empty() {
+				fine = append(fine, span)
+			}
+		}
+
+		// A metric that loses all its values no longer limits the resolution of the others.
+		isSelected := !f.isRelease && f.selector.Match(m.nameWithLabels())
+		losesFineValues, keepsValues := false, f.isQuarantine
+		err = v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
+			if isSelected && nodes.has(node) {
+				losesFineValues = losesFineValues || spanset.Overlaps(fine, values)
+				keepsValues = keepsValues || f.Span.Intersect(values) != values
+			} else {
+				hasOtherValues = hasOtherValues || spanset.Overlaps(fine, values)
+				keepsValues = true
+			}
+		})
+
+		coarsensMetric = coarsensMetric || losesFineValues && keepsValues
+		if err == nil && coarsensMetric && hasOtherValues {
+			return errFound
+		}
+		return err
+	}
+	return wasFound(v.guard(func() error { return v.selection.selected.eachIn(taken, nil, forEachMetric(examine)) }))
+}
