@@ -128,7 +128,7 @@ func (r *queryRun) answer() window.Answer {
 	a := window.Answer{
 		Metric: q.Metric, Asked: q.Span, Span: p.resultSpan, Read: q.Read, Method: q.Method, Vote: q.Vote, MaxShare: q.MaxShare,
 		AppliedIndex: r.scanner.index, BucketsMerged: r.scanner.rowsYielded, Results: r.evaluator.Results, Completeness: r.completeness,
-		Quarantines: p.quarantineCount, Units: p.conflictingUnits, UTCUntil: p.findUTCUntil(), ExpiredBefore: p.expiredBefore,
+		Quarantines: p.quarantineCount, Units: p.mergedUnits, UTCUntil: p.findUTCUntil(), ExpiredBefore: p.expiredBefore,
 		Warnings: slices.Concat(p.widening, r.warnings),
 	}
 	r.coverage.Describe(&a, p.joinsCalendarSteps())

@@ -73,7 +73,7 @@ func (m *tierMachine) outliers(q window.Query) {
 	if err != nil {
 		m.t.Fatalf("Outliers(%+v) succeeded, want %v", o, err)
 	}
-	want.Units, got.BucketsMerged = answer.Units, 0
+	got.BucketsMerged = 0
 	got.Warnings = withoutWidening(got.Warnings)
 	want.AllUnits, want.ExpiredBefore = answer.AllUnits(), answer.ExpiredBefore
 	if got.ExpiredBefore > want.ExpiredBefore && m.removalExplainsExpiry(byNode, got.ExpiredBefore) {

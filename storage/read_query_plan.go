@@ -65,10 +65,10 @@ type queryPlan struct {
 	groups    []metricGroup
 	allGroups []metricGroup // includes those that the query's OnlySeries omits
 
-	conflictingUnits []string // units that differ among metrics that are merged together
-	expiredBefore    int64    // see window.Answer.ExpiredBefore
-	quarantineCount  int      // see window.Answer.Quarantines
-	widening         []string // the warning of a widened window, if any
+	mergedUnits     []string // units that differ among metrics that are merged together
+	expiredBefore   int64    // see window.Answer.ExpiredBefore
+	quarantineCount int      // see window.Answer.Quarantines
+	widening        []string // the warning of a widened window, if any
 
 	// These fields serve QueryPartials; see federation.Head.
 	unknownMetric error
@@ -191,7 +191,7 @@ func (p *planner) plan(maxSubwindows int) (_ *queryPlan, err error) {
 			return nil, err
 		}
 	}
-	plan.conflictingUnits = evaluate.ConflictingUnits(slices.Values(lists.Map(plan.groups, func(g metricGroup) []string { return g.units })))
+	plan.mergedUnits = evaluate.MergedUnits(slices.Values(lists.Map(plan.groups, func(g metricGroup) []string { return g.units })))
 
 	plan.widening = p.warnOfWidening(plan)
 	plan.quarantineCount, err = p.countQuarantines(plan.resultSpan)

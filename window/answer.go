@@ -56,8 +56,8 @@ type Answer struct {
 	// Quarantines is the number of active quarantines that may exclude values from this response.
 	// It is 0 for a query of quarantined values.
 	Quarantines int
-	// Units warns that a result merges metrics with different units. It lists those units in sorted
-	// order, and is nil if there is no such conflict. Only stated units count; see also Result.Units.
+	// Units lists the sorted Result.Units of all results that have several. It is nil in the answer of a cluster,
+	// which rejects such a query with ReasonMixedUnits unless they are spellings of one unit.
 	Units []string
 	// Unmatched lists the names and patterns in Query.Nodes and Query.Exclude that match no node of
 	// the metric. A cluster sets it; storage.DB.Query does not.

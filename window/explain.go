@@ -152,8 +152,8 @@ type Explanation struct {
 	Series, Candidates int
 	Narrowed           bool
 
-	// Warnings, Units and MissingClusters are as in Answer, for both windows together.
-	Warnings, Units, MissingClusters []string
+	// Warnings and MissingClusters are as in Answer, for both windows together.
+	Warnings, MissingClusters []string
 	// Unit is the unit that the senders state. It is empty if they state none, or several.
 	Unit string
 	// AllUnits is as in Answer, for both windows together.

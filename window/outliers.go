@@ -92,8 +92,8 @@ type Outliers struct {
 	// Unmatched lists the query's node names and patterns that match no node. It is set even if
 	// there is no data.
 	Unmatched []NodeMatch
-	// Warnings, Units and MissingClusters are as in Answer.
-	Warnings, Units, MissingClusters []string
+	// Warnings and MissingClusters are as in Answer.
+	Warnings, MissingClusters []string
 	// AllUnits and ExpiredBefore are as in Answer.
 	AllUnits      []string
 	ExpiredBefore int64

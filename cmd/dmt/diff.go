@@ -103,6 +103,10 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 			return cli.WithHintOf(baseQueryError(err2), err1)
 		}
 		d.missingClusters = a.MissingClusters
+		unitOf := func(a window.Answer) plot.Unit { return plot.CommonUnit(a.Metric.Name(), a.AllUnits()) }
+		if err := plot.CheckComparable(unitOf(d.current.result), unitOf(d.base.result)); err != nil {
+			return err
+		}
 		if err := d.compare(); err != nil {
 			return err
 		}
@@ -112,14 +116,9 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		d.noteCalendars(s.Err, &a.Output)
 		d.warnUnmatchedNodes(s.Err)
 		d.warnUnequalClusters(s.Err)
-		d.warnUnequalUnits(s.Err)
 		querycmd.WarnSenders(s.Err, d.current.result.Warnings)
 		isShown := func(warning string) bool { return slices.Contains(d.current.result.Warnings, warning) }
 		querycmd.WarnSenders(s.Err, slices.DeleteFunc(d.base.result.Warnings, isShown))
-		querycmd.WarnUnits(s.Err, d.current.result)
-		if !slices.Equal(querycmd.MixedUnits(d.base.result), querycmd.MixedUnits(d.current.result)) {
-			querycmd.WarnUnits(s.Err, d.base.result)
-		}
 		querycmd.ExplainQuantiles(s.Err, &a.Output, d.current.result, d.base.result)
 		switch {
 		case err1 != nil:
@@ -189,15 +188,6 @@ func (c *diffResult) warnUnequalClusters(to io.Writer) {
 	if current != base {
 		cli.Notef(to, "warning: the sides lack different clusters, which alone can explain a difference (current: %s; base: %s)",
 			cmp.Or(current, "none"), cmp.Or(base, "none"))
-	}
-}
-
-// warnUnequalUnits reports that the sides have different units, which the comparison ignores.
-func (c *diffResult) warnUnequalUnits(to io.Writer) {
-	current := plot.CommonUnit(c.current.result.Metric.Name(), c.current.result.AllUnits()).String()
-	base := plot.CommonUnit(c.base.result.Metric.Name(), c.base.result.AllUnits()).String()
-	if current != "" && base != "" && current != base {
-		cli.Notef(to, "warning: the sides are compared as plain numbers, although their units differ (current: %s; base: %s)", current, base)
 	}
 }
 

@@ -76,7 +76,6 @@ func runPlot(ctx context.Context, s cli.Streams, a *plotArgs) error {
 		if err != nil {
 			return err
 		}
-		querycmd.WarnUnits(s.Err, answer)
 		querycmd.ExplainQuantiles(s.Err, &a.output, answer)
 		answer.Metric = a.output.Title(answer.Metric)
 		series, err := plot.SeriesOf(answer, step)

@@ -17,6 +17,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -64,7 +65,7 @@ votes.`,
 		Args:       cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.request.Metric = args[0]
-			return runQuery(cmd.Context(), s, a)
+			return cmp.Or(runQuery(cmd.Context(), s, a), a.UnknownValueError())
 		},
 	}
 	a.OffersValue = true
@@ -281,6 +282,9 @@ func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.T
 	if err != nil {
 		err = hints.ExtendError(ctx, q, err)
 		return answer, api.HintError{Err: err, Hint: hint.OfError(err)}
+	}
+	if err := plot.CheckUnits(answer.Metric, answer.Units); err != nil {
+		return answer, err
 	}
 
 	advice := hints.Advise(ctx, q, now, answer.Results)

@@ -41,7 +41,7 @@ func TestSLOExamine_QueriesOnlyTheLabelsOfTheName(t *testing.T) {
 	}
 }
 
-func TestSLOExamine_OnlyWarnsOfAFailedCheck(t *testing.T) {
+func TestSLOExamine_MeetsNoObjectiveAfterAFailedCheck(t *testing.T) {
 	a := new(sloArgs)
 	clusters := map[string]queryFunc{
 		"no memory": func(context.Context) (window.Answer, error) {
@@ -73,6 +73,9 @@ func TestSLOExamine_OnlyWarnsOfAFailedCheck(t *testing.T) {
 			if err != nil || r.coverageJSON() != nil || a.MissingClusters != nil || strings.Count(notes, want) != 3 {
 				t.Errorf("got the error %v, the coverage %v, the missing clusters %v and the notes %q; want only three notes with %q",
 					err, r.coverage, a.MissingClusters, notes, want)
+			}
+			if got := r.ofAllTime().worst(); got != sloUndecided {
+				t.Errorf("after %q, the verdict is %s, want undecided", want, got)
 			}
 		}
 

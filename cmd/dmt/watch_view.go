@@ -34,8 +34,6 @@ type watchView struct {
 	sparklineValues  []float64 // recent values of the first quantile, for the sparkline
 	// notes on the time that the previous result covered, which are not repeated
 	previousCalendarNotes []string
-	// units of the values in the previous result, to avoid repeating the warning about mixed units
-	unitsOfPreviousResult []string
 	previousWarnings      []string
 	showedIntervalNotes   bool // the previous result had notes about wide intervals or inexact extremes
 }
@@ -89,10 +87,6 @@ func (v *watchView) show(u client.Update) error {
 	}
 	v.previousCalendarNotes = calendarNotes
 
-	if units := querycmd.MixedUnits(u.Answer); !slices.Equal(units, v.unitsOfPreviousResult) {
-		v.unitsOfPreviousResult = units
-		querycmd.WarnUnits(v.notesOut, u.Answer)
-	}
 	// The warning of a widened window quotes spans that move with the present.
 	isSame := func(a, b string) bool { return a == b || widening.IsWarning(a) && widening.IsWarning(b) }
 	if !slices.EqualFunc(u.Warnings, v.previousWarnings, isSame) {
@@ -145,10 +139,6 @@ func (v *watchView) draw(u client.Update) error {
 	rows -= len(u.Unmatched)
 	for _, warning := range u.Warnings {
 		rows -= 1 + len("warning: "+warning)/max(1, columns)
-	}
-	querycmd.WarnUnits(&b, u.Answer)
-	if querycmd.MixedUnits(u.Answer) != nil {
-		rows -= 2 // the warning about mixed units takes two lines on most terminals
 	}
 	if notes := v.wideIntervalNotes(u); notes != "" {
 		b.WriteString(notes)

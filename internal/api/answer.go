@@ -24,7 +24,6 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		AppliedIndex:  a.AppliedIndex,
 		BucketsMerged: int32(min(a.BucketsMerged, math.MaxInt32)),
 		Results:       ResultsToProto(a.Results),
-		Units:         StringsToProto(a.Units),
 		Warnings:      StringsToProto(a.Warnings),
 		Unmatched:     NodeMatchesToProto(a.Unmatched),
 
@@ -149,7 +148,6 @@ func AnswerFromProto(r *dmtv1.QueryResponse) (window.Answer, error) {
 		AppliedIndex:  r.GetAppliedIndex(),
 		BucketsMerged: int(r.GetBucketsMerged()),
 		Quarantines:   int(r.GetQuarantines()),
-		Units:         StringsFromProto(r.GetUnits()),
 		Warnings:      StringsFromProto(r.GetWarnings()),
 		Unmatched:     NodeMatchesFromProto(r.GetUnmatched()),
 		Zone:          r.GetTz(),
@@ -194,13 +192,15 @@ func resultFromProto(m *dmtv1.Result) (window.Result, error) {
 
 func estimateFromProto(m *dmtv1.QuantileEstimate) (window.QuantileEstimate, error) {
 	e := window.QuantileEstimate{Q: m.GetQ()}
-	if isNull(m.GetValue()) {
+	if isNull(m.GetValue()) && !m.GetOpenAbove() {
 		e.Empty = true
 		return e, nil
 	}
 	e.Exact, e.OpenBelow, e.OpenAbove, e.AboveLower = m.GetExact(), m.GetOpenBelow(), m.GetOpenAbove(), m.GetAboveLower()
 	var errs [4]error
-	e.Value, errs[0] = numberFromProto("value", m.GetValue())
+	if isUnknown := e.OpenBelow && e.OpenAbove; !isUnknown || !isNull(m.GetValue()) {
+		e.Value, errs[0] = numberFromProto("value", m.GetValue())
+	}
 	e.Lower, errs[1] = intervalEndFromProto("lower", m.GetLower(), e.OpenBelow, -1)
 	e.Upper, errs[2] = intervalEndFromProto("upper", m.GetUpper(), e.OpenAbove, 1)
 	e.MaxRelativeError, errs[3] = floatFromProto("max_relative_error", m.GetMaxRelativeError(), math.Inf(1))

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"math"
 	"reflect"
-	"slices"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -105,10 +105,21 @@ func TestAnswerFromProto_RejectsInvalidResponses(t *testing.T) {
 	f("completeness.median_upper", func(m *dmtv1.QueryResponse) { m.Completeness.MedianUpper = structpb.NewNullValue() })
 }
 
-func TestAnswer_UnitsRoundTrip(t *testing.T) {
-	want := []string{"ms", "s"}
-	got, err := AnswerFromProto(AnswerToProto(window.Answer{Metric: "m", Units: want}))
-	if err != nil || !slices.Equal(got.Units, want) {
-		t.Errorf("Units = %q, %v, want %q", got.Units, err, want)
+func TestMarshalJSON_GivesNoValueForAnUnknownQuantile(t *testing.T) {
+	unknown := sketch.Estimate{Value: sketch.Int(42), OpenBelow: true, OpenAbove: true}
+	answer := window.Answer{Metric: "m", Results: []window.Result{{Node: "*", Count: 1, Estimates: []window.QuantileEstimate{{Q: 0.5, Estimate: unknown}}}}}
+
+	text, err := MarshalJSON(AnswerToProto(answer))
+	if want := `"value":null,"lower":"-inf","upper":"inf"`; err != nil || !strings.Contains(string(text), want) {
+		t.Fatalf("MarshalJSON = %s, %v, want %s", text, err, want)
+	}
+
+	var back dmtv1.QueryResponse
+	if err := UnmarshalJSON(text, &back); err != nil {
+		t.Fatal(err)
+	}
+	e, err := estimateFromProto(back.GetResults()[0].GetEstimates()[0])
+	if err != nil || e.Empty || !math.IsNaN(e.Float64()) {
+		t.Errorf("the decoded estimate is %+v, %v, want an unknown one that is NaN as a float", e, err)
 	}
 }

@@ -74,7 +74,7 @@ func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
 		Base: comparedWindowToProto(e.Base), Current: comparedWindowToProto(e.Current),
 		All: comparison(e.All), Remainder: comparison(e.Remainder), RemainderVerdict: string(e.RemainderVerdict),
 		Series: uint32(e.Series), Candidates: uint32(e.Candidates), Narrowed: e.Narrowed,
-		Warnings: StringsToProto(e.Warnings), Units: StringsToProto(e.Units), MissingClusters: StringsToProto(e.MissingClusters),
+		Warnings: StringsToProto(e.Warnings), MissingClusters: StringsToProto(e.MissingClusters),
 		Causes: lists.Map(e.Causes, func(c window.Cause) *dmtv1.Cause {
 			return causeToProto(e.Q, c)
 		}),
@@ -166,7 +166,7 @@ func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) 
 	e := window.Explanation{
 		Verdict: window.Verdict(r.GetVerdict()), Doubt: window.Doubt(r.GetDoubt()), RemainderVerdict: window.Verdict(r.GetRemainderVerdict()),
 		Q: r.GetQ(), Series: int(r.GetSeries()), Candidates: int(r.GetCandidates()), Narrowed: r.GetNarrowed(),
-		Warnings: StringsFromProto(r.GetWarnings()), Units: StringsFromProto(r.GetUnits()),
+		Warnings:        StringsFromProto(r.GetWarnings()),
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
 		Unit:            r.GetUnit(),
 		AllUnits:        StringsFromProto(r.GetAllUnits()),

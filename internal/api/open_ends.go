@@ -13,7 +13,7 @@ import (
 // An open (unbounded) end of an interval is marked by a flag, and the number sent with it depends
 // on the encoding. Binary protobuf has a finite placeholder, because clients that predate the flags
 // reject an infinite end. JSON has "inf" or "-inf", because a person would mistake the placeholder
-// for a real bound.
+// for a real bound. Likewise, it has null for the value of a quantile with two open ends.
 
 // trueOrNil returns nil for false, so that the field is absent in JSON.
 func trueOrNil(set bool) *bool {
@@ -36,18 +36,18 @@ func intervalEndFromProto(field string, v *structpb.Value, open bool, sign float
 // It does not modify m.
 func withJSONOpenEnds(m proto.Message) proto.Message {
 	found := false
-	openEndVisitor(func(**structpb.Value, string) { found = true }).visitMessage(m)
+	openEndVisitor(func(**structpb.Value, *structpb.Value) { found = true }).visitMessage(m)
 	if !found {
 		return m
 	}
 	m = proto.Clone(m)
-	openEndVisitor(func(end **structpb.Value, text string) { *end = structpb.NewStringValue(text) }).visitMessage(m)
+	openEndVisitor(func(end **structpb.Value, inJSON *structpb.Value) { *end = inJSON }).visitMessage(m)
 	return m
 }
 
 // openEndVisitor is a callback for each unbounded end of an interval in a message. It receives the
-// field that holds the end, and the text that JSON uses for it: "inf" or "-inf".
-type openEndVisitor func(end **structpb.Value, text string)
+// field that holds the end, and its form in JSON. It is also called for the value of an unknown quantile.
+type openEndVisitor func(end **structpb.Value, inJSON *structpb.Value)
 
 func (visit openEndVisitor) visitMessage(m proto.Message) {
 	switch m := m.(type) {
@@ -123,6 +123,9 @@ func (visit openEndVisitor) visitEstimates(list ...*dmtv1.QuantileEstimate) {
 		if e != nil {
 			visit.visitEnds(&e.Lower, &e.Upper, e.GetOpenBelow(), e.GetOpenAbove())
 		}
+		if e.GetOpenBelow() && e.GetOpenAbove() {
+			visit(&e.Value, structpb.NewNullValue())
+		}
 	}
 }
 
@@ -136,9 +139,9 @@ func (visit openEndVisitor) visitIntervals(list ...*dmtv1.Interval) {
 
 func (visit openEndVisitor) visitEnds(lower, upper **structpb.Value, openBelow, openAbove bool) {
 	if openBelow {
-		visit(lower, "-inf")
+		visit(lower, structpb.NewStringValue("-inf"))
 	}
 	if openAbove {
-		visit(upper, "inf")
+		visit(upper, structpb.NewStringValue("inf"))
 	}
 }

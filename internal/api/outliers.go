@@ -68,7 +68,7 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		BucketsMerged: int32(min(o.BucketsMerged, math.MaxInt32)),
 		Nodes:         int32(min(o.Nodes, math.MaxInt32)), Ranked: int32(min(o.Ranked, math.MaxInt32)), Count: o.Count,
 		Outliers: make([]*dmtv1.Outlier, len(o.List)), Resolutions: resolutionsToProto(o.Resolutions),
-		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: StringsToProto(o.Warnings), Units: StringsToProto(o.Units),
+		Unmatched: NodeMatchesToProto(o.Unmatched), Warnings: StringsToProto(o.Warnings),
 		MissingClusters: StringsToProto(o.MissingClusters), AllUnits: StringsToProto(o.AllUnits), ExpiredBefore: TimeOrNil(o.ExpiredBefore),
 	}
 	coarse := o.Resolutions != nil
@@ -119,7 +119,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 	o := window.Outliers{
 		Metric: window.Metric(r.GetMetric()), AppliedIndex: r.GetAppliedIndex(), BucketsMerged: int(r.GetBucketsMerged()),
 		Nodes: int(r.GetNodes()), Ranked: int(r.GetRanked()), Count: r.GetCount(), Unmatched: NodeMatchesFromProto(r.GetUnmatched()),
-		Warnings: StringsFromProto(r.GetWarnings()), Units: StringsFromProto(r.GetUnits()),
+		Warnings:        StringsFromProto(r.GetWarnings()),
 		MissingClusters: StringsFromProto(r.GetMissingClusters()),
 		AllUnits:        StringsFromProto(r.GetAllUnits()), ExpiredBefore: r.GetExpiredBefore().GetSeconds(),
 	}

@@ -70,9 +70,6 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 	if err := cmp.Or(cmp.Or(errs[:]...), distributionQueryFromProto(r, &q)); err != nil {
 		return window.Query{}, err
 	}
-	if err := rejectAgesAsLengths(r.GetExcept(), q, now, l); err != nil {
-		return window.Query{}, err
-	}
 	// Query.Check needs the width of a base bucket, which is unknown here. Pass one second, which
 	// divides every width, so that no valid query is rejected. The caller checks the query again
 	// with the real width.

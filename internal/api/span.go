@@ -18,7 +18,7 @@ type WrittenSpan struct {
 
 	text             string
 	fromForm, toForm timetext.Form // an end that follows from a length has the form of the other
-	// meant is empty unless a date is followed by an age. It then takes that age for a length.
+	// meant is empty unless a date is followed by an age without "now". It then takes that age for a length.
 	meant window.Span
 }
 
@@ -67,7 +67,7 @@ func ReadSpan(text string, now time.Time, zone *time.Location) (WrittenSpan, err
 	}
 
 	s.Span = window.Between(time.Unix(from.Unix(), 0), time.Unix(to.Unix(), 0))
-	if s.fromForm != timetext.Age && s.toForm == timetext.Age { // "now" has the length 0
+	if s.fromForm != timetext.Age && s.toForm == timetext.Age && !strings.HasPrefix(strings.ToLower(second), "now") {
 		s.meant = window.Span{From: from.Unix(), To: from.Add(now.Sub(to)).Unix()}
 	}
 	return s, nil
@@ -82,10 +82,10 @@ func (s WrittenSpan) IsRelative() bool {
 }
 
 // describeAge explains that the span ends with an age, and names the span that was probably meant.
-func (s WrittenSpan) describeAge(zone window.Zone, effect string) string {
+func (s WrittenSpan) describeAge(zone window.Zone) string {
 	age := window.FormatDuration(time.Duration(s.meant.Seconds()) * time.Second)
-	return fmt.Sprintf("%.80q ends %s ago, %s; for a length of %[2]s, write %[4]s/%[5]s",
-		s.text, age, effect, zone.FormatTime(s.meant.From), zone.FormatTime(s.meant.To))
+	return fmt.Sprintf("%.80q ends %s ago; for that, write now-%[2]s as its end, and for a length of %[2]s, write %[3]s/%[4]s",
+		s.text, age, zone.FormatTime(s.meant.From), zone.FormatTime(s.meant.To))
 }
 
 func isDay(form timetext.Form) bool { return form == timetext.Date || form == timetext.Day }

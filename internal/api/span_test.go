@@ -55,7 +55,7 @@ func TestCalendarWarnings_NameTheProbableMeaning(t *testing.T) {
 	f := func(r *dmtv1.QueryRequest, want string) {
 		t.Helper()
 		r.Metric, r.Tz = "m", "Europe/Berlin"
-		got := fmt.Sprint(RequestWarnings(r, spanTestNow))
+		got := fmt.Sprint(CalendarWarnings(r))
 		if _, err := QueryFromProto(r, spanTestNow); err != nil {
 			got = "rejected: " + err.Error()
 		}
@@ -63,21 +63,12 @@ func TestCalendarWarnings_NameTheProbableMeaning(t *testing.T) {
 			t.Errorf("%v gives\n%s, want\n%s", r, got, want)
 		}
 	}
-	const meant = "; for a length of 2h, write 2026-04-08T14:00:00+02:00/2026-04-08T16:00:00+02:00"
-	const rejected = `rejected: except: "2026-04-08T14:00/2h" ends 2h ago, after the end of the window` + meant
-	const warned = `[except: "2026-04-08T14:00/2h" ends 2h ago, and leaves out everything until then` + meant + "]"
-
-	except := []string{"2026-04-01", "2026-04-08T14:00/2h"}
-	f(&dmtv1.QueryRequest{Except: except, Period: "2026-04"}, rejected)
-	f(&dmtv1.QueryRequest{Except: except, Last: "60d", Offset: "3h"}, rejected)
-	f(&dmtv1.QueryRequest{Except: except, Last: "60d"}, warned)
-	f(&dmtv1.QueryRequest{Except: except, From: "60d", To: "2h"}, warned)
-	f(&dmtv1.QueryRequest{Except: except}, warned)
-	f(&dmtv1.QueryRequest{Except: []string{"today/1d"}},
-		`rejected: except: "today/1d" ends 1d ago, before its start; for a length of 1d, write 2026-05-10T00:00:00+02:00/2026-05-11T00:00:00+02:00`)
+	f(&dmtv1.QueryRequest{Except: []string{"2026-04-01", "2026-04-08T14:00/2h"}, Last: "60d"},
+		`rejected: except: "2026-04-08T14:00/2h" ends 2h ago; for that, write now-2h as its end, `+
+			"and for a length of 2h, write 2026-04-08T14:00:00+02:00/2026-04-08T16:00:00+02:00")
 	f(&dmtv1.QueryRequest{Except: []string{"2026-04-08/2026-04-08"}},
 		`rejected: except: "2026-04-08/2026-04-08" ends when it begins; to leave out that day, write only 2026-04-08`)
-	f(&dmtv1.QueryRequest{Except: []string{"3h/1h", "2026-04-08/now", "2026-04-08/PT2H"}, Period: "2026-04"}, "[]")
+	f(&dmtv1.QueryRequest{Except: []string{"3h/1h", "2026-04-08/now", "2026-04-08/now-2h", "2026-04-08/PT2H"}, Period: "2026-04"}, "[]")
 
 	f(&dmtv1.QueryRequest{Hours: []string{" 09:00-17:00", "Mon-Fri"}},
 		`[hours: "Mon-Fri" or "09:00-17:00" selects those whole days, and those times on all the other days; for both at once, write "Mon-Fri 09:00-17:00"]`)

@@ -190,7 +190,6 @@ func (o *Outliers) Rank(q window.OutliersQuery, a window.Answer, units []string)
 	r.Warnings = a.Warnings
 	r.Unmatched = a.Unmatched
 	r.MissingClusters = a.MissingClusters
-	r.Units = a.Units
 	if r.Nodes > 0 {
 		r.AllUnits = units
 	}

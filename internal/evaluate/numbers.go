@@ -55,7 +55,13 @@ func (b Bound) of(e *sketch.Estimate) float64 {
 	if b == Lower && e.OpenBelow || b == Upper && e.OpenAbove {
 		return b.Pick(math.Inf(-1), 0, math.Inf(1))
 	}
-	return b.Pick(e.Lower.Float64(), e.Float64(), e.Upper.Float64())
+
+	// As in Prometheus, a quantile between two open buckets is their shared edge.
+	value := e.Value.Float64()
+	if e.Empty {
+		value = math.NaN()
+	}
+	return b.Pick(e.Lower.Float64(), value, e.Upper.Float64())
 }
 
 // Numbers asks for results as plain numbers. Each window of a series then has these columns:

@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// ConflictingUnits returns window.Answer.Units, given the units of each group as in window.Result.Units.
-func ConflictingUnits(groups iter.Seq[[]string]) (conflicts []string) {
+// MergedUnits returns window.Answer.Units, given the units of each group as in window.Result.Units.
+func MergedUnits(groups iter.Seq[[]string]) (merged []string) {
 	for units := range groups {
-		if stated := StatedUnits(units); len(stated) > 1 {
-			conflicts = append(conflicts, stated...)
+		if len(units) > 1 {
+			merged = append(merged, units...)
 		}
 	}
-	slices.Sort(conflicts)
-	return slices.Compact(conflicts)
+	slices.Sort(merged)
+	return slices.Compact(merged)
 }
 
 // StatedUnits returns sorted units without the empty one.

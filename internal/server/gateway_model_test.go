@@ -79,7 +79,7 @@ func oneOf[T any](r *rand.Rand, choices ...T) T { return choices[r.IntN(len(choi
 // addValues gives each node its own life, labels and cluster. Some move, and some have coarse values.
 func (m *partitionModel) addValues() {
 	r, entries := m.random, make(map[*clustertest.Cluster][]*dmtv1.Entry)
-	metrics := []string{"lat", `lat{route="a"}`, `lat{route="b",zone="x"}`, `lat{__res_unit="s",route="c"}`, `lat{__res_unit="ms",route="c"}`, "rare"}
+	metrics := []string{"lat_ms", `lat_ms{route="a"}`, `lat_ms{route="b",zone="x"}`, `lat_ms{__res_unit="milliseconds",route="c"}`, `lat_ms{__res_unit="ms",route="c"}`, "rare"}
 	add := func(home *clustertest.Cluster, metric, node string, start int64, width uint32, scale float64) {
 		values := make([]int64, 1+r.IntN(20))
 		for k := range values {
@@ -171,9 +171,9 @@ func (m *partitionModel) correct() {
 		ctx, tracker := m.t.Context(), dial(m.t, c.Addr(0)).tracker()
 		switch kind {
 		case 0:
-			_, err = tracker.Delete(ctx, &dmtv1.DeleteRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: from, Align: "outward"})
+			_, err = tracker.Delete(ctx, &dmtv1.DeleteRequest{Metric: "lat_ms{*}", Nodes: []string{"n0"}, From: from, Align: "outward", AllowCoarsening: true})
 		case 1:
-			_, err = tracker.Quarantine(ctx, &dmtv1.QuarantineRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: from})
+			_, err = tracker.Quarantine(ctx, &dmtv1.QuarantineRequest{Metric: "lat_ms{*}", Nodes: []string{"n0"}, From: from, AllowCoarsening: true})
 		}
 		if err != nil {
 			m.t.Fatal(err)
@@ -184,7 +184,7 @@ func (m *partitionModel) correct() {
 func (m *partitionModel) randomQuery() *dmtv1.QueryRequest {
 	r := m.random
 	q := &dmtv1.QueryRequest{
-		Metric:    oneOf(r, "lat{*}", "lat{*}", "lat{*}", "lat", `lat{route="c"}`, `lat{route=~"a|b"}`, `lat{zone!="x"}`, "rare", "http{*}", "none"),
+		Metric:    oneOf(r, "lat_ms{*}", "lat_ms{*}", "lat_ms{*}", "lat_ms", `lat_ms{route="c"}`, `lat_ms{route=~"a|b"}`, `lat_ms{zone!="x"}`, "rare", "http{*}", "none"),
 		Quantiles: []float64{0.5, r.Float64()}, Align: oneOf(r, "", "", "", "", "", "", "", "strict"),
 	}
 	q.Quarantined = q.Align == "" && r.IntN(30) == 0 // of two faults, either may be reported
@@ -312,7 +312,7 @@ func (m *partitionModel) checkExplain(q *dmtv1.QueryRequest) {
 	want, wantErr := m.one.tracker().Explain(m.t.Context(), req)
 	if m.sameOutcome(req, gotErr, wantErr) {
 		certified := func(r *dmtv1.ExplainResponse) proto.Message {
-			return &dmtv1.ExplainResponse{Base: r.Base, Current: r.Current, All: r.All, Units: r.Units}
+			return &dmtv1.ExplainResponse{Base: r.Base, Current: r.Current, All: r.All}
 		}
 		m.wantEqual(req, certified(got), certified(want))
 	}
@@ -383,7 +383,7 @@ var modelExpressions = []string{
 }
 
 // remarks matches the notes that only a gateway adds, and those that depend on a sample of the nodes.
-var remarks = regexp.MustCompile(`^the clusters differ|^cluster c\d: |^http (lacks|may be)|so counts over \w+ ripple|^the newest values of lat`)
+var remarks = regexp.MustCompile(`^the clusters differ|^cluster c\d: |^http (lacks|may be)|so counts over \w+ ripple|^the newest values of lat_ms`)
 
 func (m *partitionModel) checkPromQL(path string, form url.Values) {
 	type response struct {
@@ -416,7 +416,7 @@ func (m *partitionModel) checkPromQL(path string, form url.Values) {
 
 func (m *partitionModel) checkRandomPromQL() {
 	r := m.random
-	name, reach := "lat", int64(5*3600)
+	name, reach := "lat_ms", int64(5*3600)
 	if r.IntN(2) == 0 {
 		name, reach = "http", 1300
 	}
@@ -451,7 +451,7 @@ func TestGateway_EqualsOneCluster(t *testing.T) {
 						m.checkRandomPromQL()
 					}
 				}
-				for _, metric := range []string{"lat{*}", `lat{route="c"}`, "http{*}", "none"} {
+				for _, metric := range []string{"lat_ms{*}", `lat_ms{route="c"}`, "http{*}", "none"} {
 					m.checkExport(metric)
 					m.checkLists(metric)
 				}

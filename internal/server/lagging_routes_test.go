@@ -101,7 +101,7 @@ var readProbes = map[string][]readProbe{
 	},
 	dmtv1connect.FederationReadProcedure: probesOfEachKindOfPart(),
 
-	"/api/v1/query":       {{freshOrNotice, "/api/v1/query?" + latPromQL, "fresh-node"}},
+	"/api/v1/query":       {{freshOrError, "/api/v1/query?" + latPromQL, "fresh-node"}},
 	"/api/v1/query_range": {{freshOrNotice, "/api/v1/query_range?start=$NOW&end=$NOW&step=10&" + latPromQL, "fresh-node"}},
 	"/api/v1/series":      {{freshOrNotice, "/api/v1/series?match[]=lat&read=$READ", "fresh-route"}},
 	"/api/v1/labels":      {{freshOrNotice, "/api/v1/labels?read=$READ", "fresh_label"}},

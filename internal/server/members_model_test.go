@@ -38,7 +38,7 @@ type membersModel struct {
 	readers []*testClient // the members, and then the gateway
 	added   []*dmtv1.Entry
 
-	// nodeCutoff and fleetCutoff are the times before which the rows of lat have expired.
+	// nodeCutoff and fleetCutoff are the times before which the rows of lat_ms have expired.
 	nodeCutoff, fleetCutoff int64
 	expiredResults          int
 }
@@ -71,7 +71,8 @@ func startMembersModel(t *testing.T, seed uint64, expiresByRule bool) *membersMo
 	return m
 }
 
-// addHistory adds five hours of values. There are enough label sets for totals, and some of those mix units.
+// addHistory adds five hours of values. There are enough label sets for totals, and some of those merge values with
+// and without a stated unit.
 func (m *membersModel) addHistory() {
 	r := m.random
 	for i := range 14 {
@@ -79,7 +80,7 @@ func (m *membersModel) addHistory() {
 		m.nodes = append(m.nodes, node)
 
 		for _, route := range []string{"a", "b", "c"} {
-			metric := fmt.Sprintf(`lat{%spod=%q,route=%q,zone="z%d"}`, oneOf(r, "", "", `__res_unit="ms",`), node, route, i%2)
+			metric := fmt.Sprintf(`lat_ms{%spod=%q,route=%q,zone="z%d"}`, oneOf(r, "", "", `__res_unit="ms",`), node, route, i%2)
 			from := m.now - oneOf(r, 5*3600, 5*3600, r.Int64N(5*3600))
 			to := m.now - oneOf(r, 0, 0, r.Int64N(4*3600))
 
@@ -129,7 +130,7 @@ func (m *membersModel) addScrapes(halfway func()) {
 // deleteOldValues leaves a node with recent values only. A member that has not restarted still remembers the others.
 func (m *membersModel) deleteOldValues() {
 	to := window.Hour.Floor(m.now) - 3600
-	req := &dmtv1.DeleteRequest{Metric: "lat{*}", Nodes: []string{"n0"}, To: fmt.Sprint(to)}
+	req := &dmtv1.DeleteRequest{Metric: "lat_ms{*}", Nodes: []string{"n0"}, To: fmt.Sprint(to), AllowCoarsening: true}
 	if _, err := m.readers[0].tracker().Delete(m.t.Context(), req); err != nil {
 		m.t.Fatal(err)
 	}
@@ -143,7 +144,7 @@ func (m *membersModel) expire(byRule bool) {
 	var err error
 	if byRule {
 		m.nodeCutoff = m.fleetCutoff
-		rule := &dmtv1.RetentionRule{Pattern: "lat", MaxAge: "3h"}
+		rule := &dmtv1.RetentionRule{Pattern: "lat_ms", MaxAge: "3h"}
 		_, err = tracker.SetRetentionRule(ctx, &dmtv1.SetRetentionRuleRequest{Rule: rule})
 	} else {
 		m.nodeCutoff = m.fleetCutoff + 3600
@@ -222,7 +223,7 @@ func (m *membersModel) checkQuery(q *dmtv1.QueryRequest) {
 
 	m.wantEqual(q, streamed, res)
 	m.wantWarning(q, res.ExpiredBefore != nil, res.Warnings)
-	if q.Metric == "lat{*}" && len(q.Exclude) == 0 && !q.Quarantined && q.Range == "" {
+	if q.Metric == "lat_ms{*}" && len(q.Exclude) == 0 && !q.Quarantined && q.Range == "" {
 		m.checkAgainstValues(q, res)
 	}
 }
@@ -234,7 +235,7 @@ func (m *membersModel) wantWarning(req proto.Message, hasExpired bool, warnings 
 	}
 }
 
-// checkAgainstValues compares the units and the expiry of a result of lat{*} with the values that were added.
+// checkAgainstValues compares the units and the expiry of a result of lat_ms{*} with the values that were added.
 func (m *membersModel) checkAgainstValues(q *dmtv1.QueryRequest, res *dmtv1.QueryResponse) {
 	nodes, err := window.CompileNodes(q.Nodes)
 	if err != nil {
@@ -348,7 +349,7 @@ func (m *membersModel) checkPage(form url.Values) {
 
 func (m *membersModel) checkRandomPromQL() {
 	r := m.random
-	name, reach := "lat", int64(5*3600)
+	name, reach := "lat_ms", int64(5*3600)
 	if r.IntN(3) > 0 {
 		name, reach = "http", 1300
 	}
@@ -398,15 +399,15 @@ func TestReads_AreEqualOnAllMembersAndThroughAGateway(t *testing.T) {
 			seed := testenv.Seed(t) + round
 			inBubble(t, func(t *testing.T) {
 				m := startMembersModel(t, seed, round%2 == 0)
-				m.checkQuery(&dmtv1.QueryRequest{Metric: "lat{*}", From: fmt.Sprint(m.now - 6*3600), To: fmt.Sprint(m.now)})
-				m.checkQuery(&dmtv1.QueryRequest{Metric: "lat{*}", Nodes: []string{"n0"}, From: fmt.Sprint(m.now - 6*3600), To: fmt.Sprint(m.now)})
+				m.checkQuery(&dmtv1.QueryRequest{Metric: "lat_ms{*}", From: fmt.Sprint(m.now - 6*3600), To: fmt.Sprint(m.now)})
+				m.checkQuery(&dmtv1.QueryRequest{Metric: "lat_ms{*}", Nodes: []string{"n0"}, From: fmt.Sprint(m.now - 6*3600), To: fmt.Sprint(m.now)})
 				if m.expiredResults != 1 {
 					t.Errorf("%d of the first two results have expired, want only that of all nodes", m.expiredResults)
 				}
 
 				for i := 0; i < testenv.Rounds(10, 120) && !t.Failed(); i++ {
 					q := m.randomQuery()
-					if !strings.HasPrefix(q.Metric, "lat") && len(q.GroupBy) > 1 {
+					if !strings.HasPrefix(q.Metric, "lat_ms") && len(q.GroupBy) > 1 {
 						q.GroupBy = nil // the warning on an unknown label lists the others, and a gateway has one more
 					}
 					if to, _ := timetext.Parse(q.To, time.Now()); q.To != "" && to > m.now {

@@ -172,7 +172,13 @@ func TestPage_WithoutALeader(t *testing.T) {
 		f("/", http.StatusOK, `>rtt</a></td><td class="n">7</td>`, "Alarm: no_leader")
 		f("/changes", http.StatusOK, notice, "No metric has values in enough steps")
 		f("/cluster", http.StatusOK, "3 members, no leader", "Alarm: no_leader", "not reachable")
-		f(panel, http.StatusOK, notice, `"warnings"`)
+		f(panel, http.StatusServiceUnavailable, "the values of this time are unknown")
+
+		// A graph keeps its history, and ends where the member's values do.
+		known := cluster.Server(last).Node().ClockMs() / 1000
+		graph := fmt.Sprintf("/api/v1/query_range?query=vector(1)&start=%d&end=%d&step=10", known-10, known+60)
+		f(graph, http.StatusOK, notice, fmt.Sprintf(`"values":[[%d,"1"],[%d,"1"]]}`, known-10, known))
+
 		f("/api/v1/label/node/values", http.StatusOK, notice, `["a"]`)
 		f("/plot.svg?metric=rtt&last=1h", http.StatusServiceUnavailable, notice, "&read=stale")
 		f("/plot.svg?metric=rtt&last=1h&read=stale", http.StatusOK, "<svg")
@@ -203,10 +209,10 @@ func TestPage_ShowsResourceLabels(t *testing.T) {
 		const cart = `lat{job=&#34;cart&#34;,unit=&#34;s&#34;}`
 		f("/?name=lat", ">"+cart+"<", param(`lat{job="cart",unit="s"}`))
 		f("/?q=res", "No metric matches this search")
-		if body := f("/metric?"+param(`lat{__res_job="cart",__res_unit="s"}`), "<h1>"+cart+"</h1>"); strings.Contains(body, "mix the units") {
+		if body := f("/metric?"+param(`lat{__res_job="cart",__res_unit="s"}`), "<h1>"+cart+"</h1>"); strings.Contains(body, "different units") {
 			t.Error("the page of one unit warns of mixed units")
 		}
-		f("/metric?metric=lat", "3 values", "mix the units ms, s", ">job</a>", ">unit</a>")
+		f("/metric?metric=lat", "different units (ms, s, none)", ">job</a>", ">unit</a>")
 		f("/metric?metric=lat&by=unit", param(`lat{unit="ms"}`), param(`lat{__res_unit=""}`))
 		f("/metric?"+param(`lat{unit="ms"}`), "1 value of 1 node")
 		f("/metric?"+param(`lat{__res_unit=""}`), "1 value of 1 node")

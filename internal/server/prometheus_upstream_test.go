@@ -234,7 +234,8 @@ func TestPrometheus_UpstreamNeedsNoQuorum(t *testing.T) {
 		f("rules", "read=linearizable", 200, false)
 		f("label/job/values", "match[]=up&read=linearizable", 200, false)
 		f("query", "query=rate(lat_count[5m])&read=linearizable", 503, false)
-		f("query", "query=rate(lat_count[5m])", 200, true)
+		f("query", "query=rate(lat_count[5m])", 503, false)
+		f("query", fmt.Sprint("query=rate(lat_count[5m])&time=", time.Now().Unix()-100), 200, true)
 		f("labels", "read=linearizable", 503, false)
 	})
 }

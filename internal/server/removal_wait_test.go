@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -70,6 +71,9 @@ func TestReads_WaitForADeleteOnlyIfTheyDependOnItsName(t *testing.T) {
 		}
 		gateway := startGateway(t, nil, c).Addr()
 		finish := strandDelete(t, c, "lat{*}")
+
+		// Without a leader, a member answers only for the past.
+		instantQuery := func(expression string) string { return fmt.Sprint(instantQuery(expression), "&time=", at+30) }
 
 		// Each path is mapped to a part of its response.
 		independent := map[string]string{

@@ -208,7 +208,7 @@ func (w *queryWatch) queryWithKeepAlives(ctx context.Context) (head *dmtv1.Query
 	if err != nil {
 		return nil, nil, err
 	}
-	res, err := readList(ctx, w.service, requestOf(w.query), resultList, queryReader(q, now, api.RequestWarnings(w.query, now), false))
+	res, err := readList(ctx, w.service, requestOf(w.query), resultList, queryReader(q, now, api.CalendarWarnings(w.query), false))
 	if err != nil {
 		return nil, nil, err
 	}

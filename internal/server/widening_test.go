@@ -188,7 +188,7 @@ func TestWidening_NamesCauseAndRemedy(t *testing.T) {
 		addBacklog(t, c, minutes(1, 7, 14).From)
 		member, deleted := dial(t, c.Addr(0)), minutes(5, 0, 60)
 		if _, err := member.tracker().Delete(t.Context(), &dmtv1.DeleteRequest{
-			Metric: "lat", Nodes: []string{"web-2"}, From: fmt.Sprint(deleted.From), To: fmt.Sprint(deleted.To),
+			Metric: "lat", Nodes: []string{"web-2"}, From: fmt.Sprint(deleted.From), To: fmt.Sprint(deleted.To), AllowCoarsening: true,
 		}); err != nil {
 			t.Fatal(err)
 		}

@@ -7,7 +7,8 @@ import (
 
 // Estimate is an estimated value with its certified interval.
 type Estimate struct {
-	// Value is the best estimate, and always lies in [Lower, Upper].
+	// Value is the best estimate, and always lies in [Lower, Upper]. If both sides are open, the true value is unknown,
+	// and Value is only a placeholder.
 	Value Number
 
 	// Lower and Upper always enclose the true value.
@@ -34,9 +35,9 @@ type Estimate struct {
 	AboveLower bool
 }
 
-// Float64 returns Value, or NaN if the estimate is Empty.
+// Float64 returns Value, or NaN if the estimate is Empty or open on both sides.
 func (e Estimate) Float64() float64 {
-	if e.Empty {
+	if e.Empty || e.OpenBelow && e.OpenAbove {
 		return math.NaN()
 	}
 	return e.Value.Float64()

@@ -3,8 +3,6 @@ package integration
 import (
 	"context"
 	"errors"
-	"regexp"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -72,7 +70,7 @@ func TestClient_Quarantine(t *testing.T) {
 	})
 }
 
-func TestClient_WarnsOfIgnoredQueryFields(t *testing.T) {
+func TestClient_RejectsQueryFieldsThatItWouldIgnore(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := startCluster(t, 1).Client()
@@ -83,21 +81,21 @@ func TestClient_WarnsOfIgnoredQueryFields(t *testing.T) {
 		f := func(q window.Query, wantOutliers, wantExplain string) {
 			t.Helper()
 			q.Metric = "latency"
-			fields := func(warnings []string) string {
-				return strings.Join(regexp.MustCompile(`Query\.\w+`).FindAllString(strings.Join(warnings, " "), -1), " ")
+			check := func(call string, err error, want string) {
+				t.Helper()
+				if e, ok := errors.AsType[*client.RefusedError](err); want == "" && err != nil || want != "" && (!ok || e.Field != want) {
+					t.Errorf("%s(%+v) = %v, want a refusal of the field %q", call, q, err, want)
+				}
 			}
 
-			o, err := c.Outliers(t.Context(), window.OutliersQuery{Query: q})
-			if err != nil || fields(o.Warnings) != wantOutliers {
-				t.Errorf("Outliers(%+v) warns %q, %v; want %q", q, o.Warnings, err, wantOutliers)
-			}
-			e, err := c.Explain(t.Context(), window.ExplainQuery{Query: q, BaseNodes: []string{"n"}})
-			if err != nil || fields(e.Warnings) != wantExplain {
-				t.Errorf("Explain(%+v) warns %q, %v; want %q", q, e.Warnings, err, wantExplain)
-			}
+			_, err := c.Outliers(t.Context(), window.OutliersQuery{Query: q})
+			check("Outliers", err, wantOutliers)
+			_, err = c.Explain(t.Context(), window.ExplainQuery{Query: q, BaseNodes: []string{"n"}})
+			check("Explain", err, wantExplain)
 		}
 		f(window.Query{}, "", "")
-		f(window.Query{Method: window.NearestRank, Align: window.Strict}, "Query.Method", "Query.Method Query.Align")
+		f(window.Query{Method: window.NearestRank}, "method", "method")
+		f(window.Query{Align: window.Strict}, "", "align")
 	})
 }
 

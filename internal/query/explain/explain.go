@@ -76,8 +76,6 @@ func Explain(ctx context.Context, q window.Query, before, after Window) (window.
 	e.AllUnits = t.units
 	if stated := evaluate.StatedUnits(t.units); len(stated) == 1 {
 		e.Unit = stated[0]
-	} else if len(stated) > 1 {
-		e.Units = stated
 	}
 
 	whole, err := t.mergeByCauses(nil)

@@ -298,12 +298,12 @@ func TestExplain_ReportsTheStatedUnit(t *testing.T) {
 	}
 
 	e := explainRaw(t, 0.5, service(1, unit("ms")), nil)
-	if e.Unit != "ms" || e.Units != nil {
-		t.Errorf("one unit: Unit = %q, Units = %v, want only ms", e.Unit, e.Units)
+	if e.Unit != "ms" || len(e.AllUnits) != 1 {
+		t.Errorf("one unit: Unit = %q, AllUnits = %v, want only ms", e.Unit, e.AllUnits)
 	}
 
 	e = explainRaw(t, 0.5, service(1, all(unit("ms"), in(nil, unit("s")))), nil)
-	if e.Unit != "" || len(e.Units) != 2 {
-		t.Errorf("two units: Unit = %q, Units = %v, want both in Units", e.Unit, e.Units)
+	if e.Unit != "" || len(e.AllUnits) != 2 {
+		t.Errorf("two units: Unit = %q, AllUnits = %v, want both in Units", e.Unit, e.AllUnits)
 	}
 }

@@ -2,6 +2,7 @@ package slo
 
 import (
 	"context"
+	"fmt"
 	"regexp"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
@@ -13,17 +14,18 @@ import (
 // "true", and OpenTelemetry's SDKs the second.
 var overflowLabels = []string{"overflow", "otel_metric_overflow"}
 
-// FindOverflow returns the condition that marks values which have lost their labels, if any may belong in an answer
-// to q. Otherwise it returns "". stored has the label names of the metric's name.
-func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.Answer, stored []string) (string, error) {
+// FindOverflow returns the values that have lost their labels and may belong in an answer to q, with one result for
+// each marker and step. stored has the label names of the metric's name.
+func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.Answer, stored []string) (lost []window.Result, _ error) {
 	sel, err := window.ParseSelector(string(q.Metric))
 	if err != nil || answer.Span.Empty() {
-		return "", err
+		return nil, err
 	}
+	q.GroupBy, q.ByNode = nil, false
 
 	// The answer to a query of all time covers only the values that have kept their labels.
 	if !q.Span.IsAll() {
-		q = over(q, answer.Span)
+		q.Span, q.Period, q.Align = answer.Span, "", window.Outward
 	}
 
 	// Such values may have met any condition on a label that they now lack. Those that they keep, such as the job of
@@ -48,14 +50,18 @@ func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.
 			continue
 		}
 
-		marker := label + `="true"`
-		found, err := hasValues(ctx, c, q, marker)
+		marked := q
+		narrowed, ok := narrow(q.Metric, label+`="true"`)
+		if !ok {
+			return nil, fmt.Errorf("the selector has no room for a condition on %s", label)
+		}
+		marked.Metric = narrowed
+
+		found, err := query(ctx, c, marked)
 		if err != nil {
-			return "", err
+			return nil, err
 		}
-		if found {
-			return marker, nil
-		}
+		lost = append(lost, found.Results...)
 	}
-	return "", nil
+	return lost, nil
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/query/widening"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -63,6 +64,15 @@ func (s shiftedSteps) number(t int64) int64 { return s.steps.Number(t + s.second
 func (s shiftedSteps) at(t int64) window.Span {
 	step := s.steps.At(t + s.seconds)
 	return window.Span{From: step.From - s.seconds, To: step.To - s.seconds}
+}
+
+// At returns the whole step that contains a time.
+func (t *Timeline) At(unix int64) window.Span { return t.steps.at(unix) }
+
+// JoinsSteps reports whether the span of a result is much longer than a step, because its buckets are.
+func (t *Timeline) JoinsSteps(span window.Span) bool {
+	// Months differ in length, and the edges of an old one may lie in its neighbours.
+	return widening.ExceedsTolerance(t.At(span.From+span.Seconds()/2), span)
 }
 
 // StepsOf returns the timeline of the steps of q, given its answer at the time now.

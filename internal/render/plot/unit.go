@@ -1,6 +1,8 @@
 package plot
 
 import (
+	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -8,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Unit is the unit of a metric's values. The zero Unit is unknown, and leaves numbers
@@ -82,18 +85,67 @@ func CommonUnit(name string, stated []string) Unit {
 	return Unit{}
 }
 
-// MixedUnits returns the units of a result for a warning, with "none" for values that state no unit. It returns nil
+// MixedUnits returns the units of a result for a message, with "none" for values that state no unit. It returns nil
 // if all values have the same unit.
 func MixedUnits(name string, stated []string) []string {
-	switch {
-	case len(stated) < 2:
-		return nil
-	case stated[0] != "": // stated units differ even if neither has a symbol, such as {request} and {byte}
-		return slices.Clone(stated)
-	case len(stated) == 2 && len(DistinctUnits(name, stated)) == 1: // the name implies the stated unit
+	if len(stated) < 2 {
 		return nil
 	}
-	return append(slices.Clone(stated[1:]), "none")
+
+	// Stated units without a known symbol differ by their text, as {request} and {byte} do.
+	named := slices.DeleteFunc(slices.Clone(stated), func(text string) bool { return text == "" })
+	hasUnknown := slices.ContainsFunc(named, func(text string) bool { return !knownUnits[text].IsKnown() })
+	switch {
+	case len(DistinctUnits(name, stated)) == 1 && (len(named) == 1 || !hasUnknown):
+		return nil
+	case len(named) < len(stated):
+		return append(named, "none")
+	}
+	return named
+}
+
+// CheckUnits returns a *window.InputError if one result of a selector would merge different units, given its
+// window.Answer.Units.
+func CheckUnits(selector window.Metric, stated []string) error {
+	if len(stated) < 2 {
+		return nil
+	}
+	sel, err := window.ParseSelector(string(selector))
+	if err != nil {
+		return err
+	}
+	return CheckUnitsOf(sel.Name(), sel.Conditions(), stated)
+}
+
+// CheckUnitsOf is CheckUnits for a name and conditions on its labels.
+func CheckUnitsOf[Condition interface{ Label() string }](name string, conditions []Condition, stated []string) error {
+	// Only the user knows the unit of values that state none. With unit=~"ms|", the user has said so.
+	choosesUnits := slices.ContainsFunc(conditions, func(c Condition) bool {
+		return c.Label() == window.UnitLabel || window.ResourcePrefix+c.Label() == window.UnitLabel
+	})
+	if choosesUnits && len(stated) > 0 && stated[0] == "" && !UnitOf(name, "").IsKnown() {
+		stated = stated[1:]
+	}
+
+	units := MixedUnits(name, stated)
+	if units == nil {
+		return nil
+	}
+	message := fmt.Sprintf("%s has values of different units (%s), which cannot be merged: select one with unit=%q, or group by unit",
+		name, display.EscapeUnprintable(strings.Join(units, ", ")), units[0])
+	if len(stated) == 2 && stated[0] == "" && !UnitOf(name, "").IsKnown() {
+		message += fmt.Sprintf("; if all are in that unit, select unit=~%q", regexp.QuoteMeta(units[0])+"|")
+	}
+	return &window.InputError{Field: "metric", Reason: window.ReasonMixedUnits, Message: message}
+}
+
+// CheckComparable returns a *window.InputError if the two sides of a comparison are known to have different units.
+func CheckComparable(current, base Unit) error {
+	if !current.IsKnown() || !base.IsKnown() || current.symbol == base.symbol {
+		return nil
+	}
+	message := fmt.Sprintf("the values are in %s, but those of the base in %s, so they cannot be compared: select one unit on both sides", current, base)
+	return &window.InputError{Field: "metric", Reason: window.ReasonMixedUnits, Message: message}
 }
 
 // normalise converts v to the smallest multiple of its unit, so that values in minutes and in milliseconds

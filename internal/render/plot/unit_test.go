@@ -1,8 +1,12 @@
 package plot
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func TestUnit_Format(t *testing.T) {
@@ -46,6 +50,21 @@ func TestMixedUnits_NamesOnlyUnitsThatDiffer(t *testing.T) {
 	f([]string{"ms"})
 	f([]string{"", "s"})
 	f([]string{"", "ms"}, "ms", "none")
-	f([]string{"", "s", "seconds"}, "s", "seconds", "none")
+	f([]string{"", "s", "seconds"})
 	f([]string{"{byte}", "{request}"}, "{byte}", "{request}")
+}
+
+func TestCheckUnits_MergesValuesWithoutAUnitOnlyOnRequest(t *testing.T) {
+	f := func(selector window.Metric, want string, stated ...string) {
+		t.Helper()
+		if got := fmt.Sprint(CheckUnits(selector, stated)); !strings.HasSuffix(got, want) {
+			t.Errorf("CheckUnits(%s, %q) = %s, want %s", selector, stated, got, want)
+		}
+	}
+	f("lat", "<nil>", "s", "seconds")
+	f("lat", `unit="ms", or group by unit`, "ms", "s")
+	f("lat", `select unit=~"ms|"`, "", "ms")
+	f(`lat{unit=~"ms|"}`, "<nil>", "", "ms")
+	f(`lat{unit=~".*"}`, "group by unit", "", "ms", "s")
+	f(`lat_seconds{unit=~"ms|"}`, "group by unit", "", "ms")
 }

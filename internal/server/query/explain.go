@@ -1,6 +1,7 @@
 package query
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -37,6 +39,9 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 	}
 
 	e, err := explain.Explain(ctx, q.Query, base, current)
+	if err == nil {
+		err = checkUnits(e)
+	}
 	e.MissingClusters = source.Notices().MissingClusters
 	e.Warnings = append(e.Warnings, warnings...)
 
@@ -44,6 +49,15 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 		e.Warnings = append(e.Warnings, fmt.Sprintf("both windows contain %v, which makes any change look smaller", shared))
 	}
 	return e, err
+}
+
+// checkUnits rejects an explanation whose values differ in their unit, within a window or between the two.
+func checkUnits(e window.Explanation) error {
+	current, base := e.Current.Metric, e.Base.Metric
+	return cmp.Or(
+		plot.CheckUnits(current, e.AllUnits),
+		plot.CheckComparable(plot.CommonUnit(current.Name(), e.AllUnits), plot.CommonUnit(base.Name(), e.AllUnits)),
+	)
 }
 
 // readComparedWindows reads the series of both windows of a valid query, and their distinct warnings.

@@ -349,26 +349,11 @@ const catchUpTimeout = 3 * time.Second
 // then runs its many queries as stale reads.
 //
 // The argument read is the consistency level that the user requested, or "" for the default. With
-// the default, a member that cannot catch up returns no error. It returns a notice that states how
-// old the data is.
-func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (notice string, err error) {
-	cause, err := r.CatchUpOrExplain(ctx, read, zone)
-	return StaleNotice(cause), err
-}
-
-// StaleNotice returns the notice on data that is old for a cause, or "" if there is no cause.
-func StaleNotice(cause string) string {
-	if cause == "" {
-		return ""
-	}
-	return "may be out of date: " + cause
-}
-
-// CatchUpOrExplain is CatchUp, but returns only the cause of the notice.
-func (r *Reader) CatchUpOrExplain(ctx context.Context, read string, zone *time.Location) (cause string, err error) {
+// the default, a member that cannot catch up returns no error. It returns how old its data is.
+func (r *Reader) CatchUp(ctx context.Context, read string, zone *time.Location) (Staleness, error) {
 	level, err := window.ParseRead(read)
 	if err != nil {
-		return "", err
+		return Staleness{}, err
 	}
 	until := time.Now().Add(catchUpTimeout)
 	if view := r.forwarder.Leader(); view.Address == "" {
@@ -378,15 +363,16 @@ func (r *Reader) CatchUpOrExplain(ctx context.Context, read string, zone *time.L
 	defer cancel()
 	lagErr := r.raftNode.CatchUp(ctx, level)
 	if err := auth.CallerOf(ctx).Recheck(); err != nil || lagErr == nil || read != "" {
-		return "", cmp.Or(err, lagErr)
+		return Staleness{}, cmp.Or(err, lagErr)
 	}
 	if err := r.raftNode.CatchUp(ctx, window.Stale); err != nil {
-		return "", err // the local data may be wrong, not just old
+		return Staleness{}, err // the local data may be wrong, not just old
 	}
 	at := func(t time.Time) string { return t.In(zone).Format("2006-01-02 15:04:05 -0700") }
-	cause = "this member is behind its leader"
+	cause := "this member is behind its leader"
 	if view := r.forwarder.Leader(); view.Address == "" {
 		cause = "no leader since " + at(view.Since)
 	}
-	return fmt.Sprintf("%s; %s has all values up to %s", cause, r.raftNode.ID(), at(time.UnixMilli(r.raftNode.ClockMs()))), nil
+	clockMs := r.raftNode.ClockMs()
+	return Staleness{fmt.Sprintf("%s; %s has all values up to %s", cause, r.raftNode.ID(), at(time.UnixMilli(clockMs))), clockMs}, nil
 }

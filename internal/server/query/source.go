@@ -51,6 +51,20 @@ func (n Notices) MissingText() string {
 	return "partial result: it lacks the values of these unavailable clusters: " + strings.Join(n.MissingClusters, ", ")
 }
 
+// Staleness tells how old the data of a source is. It is zero for current data.
+type Staleness struct {
+	Cause           string
+	CompleteUntilMs int64 // the Unix time up to which the source has all values
+}
+
+// Notice returns a phrase for people, or "" for current data.
+func (s Staleness) Notice() string {
+	if s.Cause == "" {
+		return ""
+	}
+	return "may be out of date: " + s.Cause
+}
+
 // MetricInfo describes a metric in one or more clusters.
 type MetricInfo struct {
 	storage.MetricInfo
@@ -70,7 +84,7 @@ type Source interface {
 
 	Now() time.Time
 	Tiers() (window.Tiers, error)
-	CatchUp(ctx context.Context, level string, zone *time.Location) (notice string, err error)
+	CatchUp(ctx context.Context, level string, zone *time.Location) (Staleness, error)
 	Await(context.Context, Freshness) error
 	MayReadAll(context.Context) bool
 	Notices() Notices

@@ -151,7 +151,9 @@ func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) 
 	}
 	v.Zone = zone.String()
 
-	if v.StaleNotice, err = ui.Reader.CatchUp(ctx, form.Get("read"), zone); err != nil {
+	stale, err := ui.Reader.CatchUp(ctx, form.Get("read"), zone)
+	v.StaleNotice = stale.Notice()
+	if err != nil {
 		return err
 	}
 	q, err := parseChangesQuery(form)

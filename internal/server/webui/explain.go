@@ -151,9 +151,6 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	}
 	v.Warnings, v.Unmatched = e.Warnings, e.Current.Unmatched
 	v.Unit = plot.CommonUnit(q.Metric.Name(), e.AllUnits)
-	if units := plot.MixedUnits(q.Metric.Name(), e.AllUnits); units != nil {
-		v.Units = &pageLink{Text: strings.Join(units, ", "), Link: metricLink(withoutBase(form), "quantile", "", "by", unitLabel)}
-	}
 	x, name := v.Explanation, display.QuantileName(e.Q)
 	x.Verdict = display.WithUnit(display.Verdict(e), e.All, v.Unit.Format)
 	for _, note := range display.ExplanationNotes(e) {

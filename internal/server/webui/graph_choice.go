@@ -223,12 +223,12 @@ func (ui *UI) queryPoints(
 		// Clients send a bucket within one base width after its end.
 		return plot.RatePoints(a, step, now.Add(-base.Duration()).Unix()), nil
 	}
-	return plot.QuantilePoints(a, s.q), nil
+	return plot.QuantilePoints(a, s.q), plot.CheckUnits(a.Metric, a.Units)
 }
 
 // queryChosenLines returns the chart of lines for an SVG file, or nil if the file shows the median chart.
 func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGraphs) (*plot.Lines, error) {
-	if form.Get(graphParam) == "" {
+	if form.Get(graphParam) == "" && g.units == nil {
 		return nil, nil // even with groups, so that existing links keep their picture
 	}
 	s, err := parseStatistic(form)
@@ -238,7 +238,7 @@ func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGra
 
 	q := queryFromForm(form)
 	q.Step = ""
-	groups, err := ui.queryGroups(ctx, form, q, s)
+	groups, err := ui.queryGroups(ctx, form, q, s, g)
 	if err != nil {
 		return nil, err
 	}

@@ -23,6 +23,8 @@ type metricGraphs struct {
 	series  plot.Series
 	heatmap *plot.Heatmap // nil if no heat map was requested, or the result has no histogram
 	steps   []window.Result
+	// units is nil unless the values have different units. Only the time axis of the charts is then valid.
+	units []string
 	// expiredBefore is that of the result. It is also set with an error.
 	expiredBefore int64
 	// isWidened is set if the window, or a step that the user has chosen, has such a warning.
@@ -93,6 +95,9 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 		return g, err
 	}
 	g.series.Unit = plot.CommonUnit(res.Metric.Name(), res.AllUnits())
+	if plot.CheckUnits(res.Metric, res.Units) != nil {
+		g.units, withHeatmap = plot.MixedUnits(res.Metric.Name(), res.Units), false
+	}
 	g.steps = res.Results
 	g.series.Zone = q.Zone
 	g.utcDaysUntil = res.UTCUntil

@@ -123,15 +123,27 @@ func splitList(text string) []string {
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' })
 }
 
-// queryGroups evaluates q grouped by the labels in the URL parameter "by", and ranks all groups by s. It
-// returns nil if the parameter names no label.
+// queryGroups evaluates q grouped by the labels in the URL parameter "by", and by unit if the graphs mix units. It
+// ranks all groups by s, and returns nil if there is nothing to group by.
 func (ui *UI) queryGroups(
 	ctx context.Context,
 	form url.Values,
 	q *dmtv1.QueryRequest,
 	s statistic,
+	g metricGraphs,
 ) (*groupsView, error) {
 	by := groupLabels(form)
+	if g.units != nil {
+		stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{window.Metric(q.GetMetric()).Name()}})
+		if err != nil {
+			return nil, err
+		}
+
+		// The short name of the label serves, unless the metrics have an ordinary label "unit".
+		if !slices.Contains(by, window.UnitLabel) {
+			by = lists.AppendMissing(by, trimResourcePrefix(window.UnitLabel, stored))
+		}
+	}
 	if len(by) == 0 {
 		return nil, nil
 	}
@@ -151,20 +163,7 @@ func (ui *UI) queryGroups(
 		return v, nil
 	}
 
-	// Values in different units can be ranked only if each group has one.
 	name := res.Metric.Name()
-	if slices.ContainsFunc(res.Results, func(r window.Result) bool { return plot.MixedUnits(name, r.Units) != nil }) {
-		stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{name}})
-		if err != nil {
-			return nil, err
-		}
-
-		// The short name of the label serves, unless the metrics have an ordinary label "unit".
-		if res, err = ui.runGroupedQuery(ctx, q, append(by, trimResourcePrefix(window.UnitLabel, stored)), shown); err != nil {
-			return nil, err
-		}
-	}
-
 	groups := lists.Map(res.Results, func(r window.Result) group { return group{r, plot.CommonUnit(name, r.Units)} })
 	v.Total = len(groups)
 

@@ -181,7 +181,12 @@ func TestGroups_AreRankedAcrossUnits(t *testing.T) {
 		f("by=unit", `unit="s" | 2 s`, `unit="ms" | 30 ms`, `unit="us" | 100 µs`)
 		f("by=route", `route="/a",unit="s" | 2 s`, `route="/b",unit="ms" | 30 ms`, `route="/a",unit="us" | 100 µs`)
 		f("by=route&group_sort=-median", `route="/a",unit="us" | 100 µs`)
-		wantPage(t, get, "/metric?metric=lat{*}&by=rout", "has the label <code>rout</code>", `!id="groups"`)
+		wantPage(t, get, "/metric?metric=lat{*}&by=rout", "has the label <code>rout</code>")
+
+		// Without a grouping, nothing merges the units.
+		f("", `unit="s" | 2 s`, `unit="ms" | 30 ms`, `unit="us" | 100 µs`)
+		wantPage(t, get, "/metric?metric=lat{*}&week=on", `id="legend"`, `!id="median"`, `!id="heatmap"`, `!id="week"`, `!id="quantiles"`, `!id="nodes"`)
+		wantPage(t, get, "/plot.svg?metric=lat{*}&last=1h", "by unit")
 	})
 }
 

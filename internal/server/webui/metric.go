@@ -47,9 +47,8 @@ type metricView struct {
 	StaleNotice string   // notice that the data may be stale
 	Partial     string   // the URL parameter of that name
 	PartialLink string   // the page without the unavailable clusters; empty unless these are the Problem
-	// Units is a notice that the selected metrics have different units, or nil. It lists the units,
-	// and links to the same page grouped by unit.
-	Units     *pageLink
+	// Units lists the units of the values if they differ. The page then has only groups, each of one unit.
+	Units     string
 	Unmatched []window.NodeMatch     // node names and patterns from the URL that match no node
 	Problem   string                 // error shown instead of the data
 	IsInvalid bool                   // the Problem lies in the parameters, so the page opens their form
@@ -222,7 +221,8 @@ func (ui *UI) catchUp(ctx context.Context, v *metricView, form url.Values) (err 
 		return err
 	}
 	v.Zone = v.zone.String()
-	v.StaleNotice, err = ui.Reader.CatchUp(ctx, form.Get("read"), v.zone)
+	stale, err := ui.Reader.CatchUp(ctx, form.Get("read"), v.zone)
+	v.StaleNotice = stale.Notice()
 	return err
 }
 
@@ -296,7 +296,20 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		tableQuery.Last, tableQuery.Period = "", ""
 		tableQuery.From, tableQuery.To = formatURLTime(marked.From), formatURLTime(marked.To)
 	}
-	if err := ui.fillSummary(ctx, v, form, tableQuery, g.steps, compare); err != nil {
+	v.Labels = ui.groupByLinks(ctx, form)
+	v.Groupings = slices.DeleteFunc(slices.Clone(v.Labels), func(l pageLink) bool {
+		return !l.Chosen && l.Text != nodeLabel && slices.Contains(v.constantLabels, l.Text)
+	})
+	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic, g); err != nil {
+		return err
+	}
+
+	if g.units != nil {
+		v.Units, v.Explain, v.Week = strings.Join(g.units, ", "), nil, weekView{}
+		if len(v.Groups.worst) == 0 {
+			return connect.NewError(connect.CodeNotFound, errors.New("the marked span has no values"))
+		}
+	} else if err := ui.fillSummary(ctx, v, form, tableQuery, g.steps, compare); err != nil {
 		return err
 	}
 
@@ -306,7 +319,9 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if v.Groups != nil {
 		v.Warnings = append(v.Warnings, v.filterNewWidening(v.Groups.warnings)...)
 	}
-	v.Compared.Warnings = v.filterNewWidening(v.Compared.Warnings)
+	if v.Compared != nil {
+		v.Compared.Warnings = v.filterNewWidening(v.Compared.Warnings)
+	}
 
 	lines, err := ui.queryLines(ctx, form, v.statistic, g, v.Groups)
 	if err != nil {
@@ -361,7 +376,7 @@ func (v *metricView) drawGraphs(g metricGraphs, lines *plot.Lines, marked window
 	v.Picture = template.HTML(first.SVG(o))
 }
 
-// fillSummary runs tableQuery, and fills in the page's tables of quantiles, groups and nodes. Links
+// fillSummary runs tableQuery, and fills in the page's tables of quantiles and nodes. Links
 // in the tables keep the page's URL parameters, which form holds.
 func (ui *UI) fillSummary(
 	ctx context.Context,
@@ -403,16 +418,6 @@ func (ui *UI) fillSummary(
 	}
 
 	v.Missing, v.Warnings = ui.listMissingNodes(ctx, res, v.zone), res.Warnings
-	if units := plot.MixedUnits(v.Name, r.Units); units != nil {
-		v.Units = &pageLink{Text: strings.Join(units, ", "), Link: metricLink(form, "by", unitLabel)}
-	}
-	v.Labels = ui.groupByLinks(ctx, form)
-	v.Groupings = slices.DeleteFunc(slices.Clone(v.Labels), func(l pageLink) bool {
-		return !l.Chosen && l.Text != nodeLabel && slices.Contains(v.constantLabels, l.Text)
-	})
-	if v.Groups, err = ui.queryGroups(ctx, form, tableQuery, v.statistic); err != nil {
-		return err
-	}
 	var widths display.Widths
 	widths.AddResult(&r)
 	if !widths.Wide() && v.Groups != nil {

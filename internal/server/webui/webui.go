@@ -259,11 +259,11 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	if err != nil {
 		return nil, err
 	}
-	notice, err := ui.Reader.CatchUp(ctx, form.Get("read"), zone)
+	stale, err := ui.Reader.CatchUp(ctx, form.Get("read"), zone)
 	if err != nil {
 		return nil, err
 	}
-	if notice != "" { // the data may be outdated, and an image has no place for that notice, so fail
+	if notice := stale.Notice(); notice != "" { // the data may be outdated, and an image has no place for that notice, so fail
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address to plot this data anyway`))
 	}
 

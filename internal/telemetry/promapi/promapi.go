@@ -63,7 +63,8 @@ type handler struct {
 // apiRequest is the state of one API call. Before an endpoint runs, the member tries to reach the
 // requested consistency level, so the endpoint reads only local state.
 type apiRequest struct {
-	reader query.Source
+	reader    query.Source
+	staleness query.Staleness
 	// upstream is nil if no upstream is configured, or if the caller's token is limited to some
 	// metrics.
 	upstream    *upstream.Client
@@ -204,7 +205,8 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 	}
 	catchUpCtx, cancelCatchUp := context.WithTimeout(p.ctx, timeout)
 	defer cancelCatchUp()
-	notice, lagErr := p.reader.CatchUp(catchUpCtx, r.Form.Get("read"), time.UTC)
+	stale, lagErr := p.reader.CatchUp(catchUpCtx, r.Form.Get("read"), time.UTC)
+	p.staleness = stale
 	h.attachUpstream(p, usage)
 	// A missing cluster may have a metric that the others would leave to the upstream.
 	notices, readsSeries := p.reader.Notices(), len(expressions) > 0
@@ -227,7 +229,7 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 		return write, p.Notes, err
 	}
 	p.Merge(promql.Notes{Infos: p.reader.Notices().Settings}) // the reads may have added some
-	if notice != "" {
+	if notice := stale.Notice(); notice != "" {
 		p.Warn("%s", notice)
 	}
 	return write, p.Notes, cmp.Or(lagErr, err)

@@ -3,10 +3,12 @@ package promapi
 import (
 	"bufio"
 	"context"
+	"errors"
 	"math"
 	"strings"
 	"time"
 
+	"connectrpc.com/connect"
 	prom "github.com/prometheus/prometheus/promql"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
@@ -61,11 +63,7 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 	if max(-at.From, at.To) > math.MaxInt64/int64(time.Millisecond) {
 		return nil, badRequestErrorf("the time of a query must lie between the years 1678 and 2262")
 	}
-	var prometheus promql.Upstream
-	if p.upstream != nil {
-		prometheus, p.instants = p.queryUpstream, at
-	}
-	r, err := p.evalExpression(expression, at, prometheus)
+	r, at, err := p.evalKnownTimes(expression, at)
 	if err != nil {
 		return nil, err
 	}
@@ -89,6 +87,32 @@ func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) 
 		statistics = jsonText(r.Stats)
 	}
 	return func(w *bufio.Writer) { writeResult(w, r, at, statistics) }, nil
+}
+
+// evalKnownTimes evaluates an expression, and returns the times that the result covers. A source that is out of date
+// omits the times after its last values, because an old or empty result would silence an alert.
+func (p *apiRequest) evalKnownTimes(expression string, at promql.Instants) (*promql.Result, promql.Instants, error) {
+	eval := func(at promql.Instants) (*promql.Result, error) {
+		var prometheus promql.Upstream
+		if p.upstream != nil {
+			prometheus, p.instants = p.queryUpstream, at
+		}
+		return p.evalExpression(expression, at, prometheus)
+	}
+
+	isKnown := p.staleness.Cause == "" || at.To <= p.staleness.CompleteUntilMs
+	if isKnown || p.upstream != nil {
+		if r, err := eval(at); isKnown || err != nil || !r.NeedsLocalData {
+			return r, at, err
+		}
+	}
+
+	at.To = p.staleness.CompleteUntilMs
+	if at.Len() == 0 {
+		return nil, at, connect.NewError(connect.CodeUnavailable, errors.New("the values of this time are unknown: "+p.staleness.Cause))
+	}
+	r, err := eval(at)
+	return r, at, err
 }
 
 // applySeriesLimit truncates the series of a result to the request's limit parameter, and adds a

@@ -3,6 +3,7 @@ package promql
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
@@ -65,7 +66,7 @@ func TestEval_Units(t *testing.T) {
 		t.Helper()
 		s.wantNoted(expression, instant(600), want, warning)
 	}
-	f(`increase(lat_count[1m])`, "lat mixes the units ms, s", `{instance="n"} 7`)
+	f(`increase(lat_count[1m])`, "", `{instance="n"} 7`)
 	f(`increase(lat_count{unit="s"}[1m])`, "", `{instance="n"} 1`)
 	f(`sum by (unit) (increase(lat_count[1m]))`, "", `{unit="ms"} 2; {unit="s"} 1; {} 4`)
 	f(`max by (unit) (histogram_count(increase(lat[1m])))`, "", `{unit="ms"} 2; {unit="s"} 1; {} 4`)
@@ -77,9 +78,20 @@ func TestEval_Units(t *testing.T) {
 	f(`increase(lat_milliseconds_bucket{le="1"}[1m])`, "", `{instance="n",le="1"} 2`)
 	f(`increase(lat_seconds_count{unit="ms"}[1m])`, "", "")
 	f(`increase(lat_hours_count[1m])`, "there is no metric lat_hours_count", "")
-	f(`increase(size_bytes_count[1m])`, "size mixes", `{instance="n"} 24`)
+	f(`increase(size_bytes_count[1m])`, "", `{instance="n"} 24`)
 	f(`increase(mass_grams_count[1m])`, "", `{instance="n",unit="crate"} 128`)
 	f(`increase(wait_seconds_count[1m])`, `write wait_count{unit="s"}`, `{instance="n"} 64`)
+
+	// Only the number of values has no unit.
+	for _, expression := range []string{
+		`increase(lat_sum[1m])`, `increase(lat_bucket{le="1"}[1m])`, `sum by (le) (increase(lat_bucket[1m]))`,
+		`histogram_quantile(0.5, sum(rate(lat[1m])))`, `histogram_avg(sum(rate(lat[1m])))`, `sum(rate(lat[1m]))`,
+	} {
+		if _, err := s.eval(expression, instant(600)); err == nil || !strings.Contains(err.Error(), "different units (ms, s, none)") {
+			t.Errorf("%s fails with %v, want the different units", expression, err)
+		}
+	}
+	f(`increase(lat_sum{unit=~"ms|"}[1m]) > bool 0`, "", `{instance="n"} 1`)
 }
 
 // sourceDuringDelete has the name x, with a delete in progress, and lists x_count if it may omit x.

@@ -5,12 +5,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -169,8 +170,8 @@ func (s *scan) fetch() error {
 		return err
 	}
 	s.completeness = a.Completeness
-	if len(a.Units) > 0 {
-		s.Warn("%s mixes the units %s: select one with unit=%q, or group by unit", r.name, strings.Join(a.Units, ", "), a.Units[0])
+	if err := plot.CheckUnitsOf(r.name, q.Labels, a.Units); err != nil && s.readsValues() {
+		return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
 	}
 	s.setWindows(a.Windows, last.Spans)
 	isFull := len(q.Query.GroupBy) == 0 && !q.Query.ByNode && len(last.Windows) == len(last.Spans) &&
@@ -190,6 +191,12 @@ func (s *scan) fetch() error {
 	}
 	s.series = slices.SortedFunc(maps.Values(byLabels), func(a, b *scannedSeries) int { return labels.Compare(a.labels, b.labels) })
 	return nil
+}
+
+// readsValues reports whether a reader needs more than the number of values, which has no unit.
+func (s *scan) readsValues() bool {
+	q := &s.query
+	return s.extremes || len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges) > 0
 }
 
 // setWindows maps the requested windows to the spans of the results. Both arguments may be empty.

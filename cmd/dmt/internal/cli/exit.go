@@ -51,8 +51,9 @@ func BadFlagf(flag, format string, args ...any) error {
 var badInput = map[string]bool{
 	window.ReasonEmpty: true, window.ReasonTooLong: true, window.ReasonTooMany: true, window.ReasonBadMetric: true,
 	window.ReasonBadNode: true, window.ReasonBadGlob: true, window.ReasonBadTime: true, window.ReasonRange: true,
-	window.ReasonUnknown: true, window.ReasonBadTiers: true, window.ReasonNotAligned: true, window.ReasonSparesNothing: true, window.ReasonCoarsens: true, window.ReasonNotFinite: true,
+	window.ReasonUnknown: true, window.ReasonBadTiers: true, window.ReasonNotAligned: true, window.ReasonNotFinite: true,
 	window.ReasonBadNumber: true, window.ReasonBadRange: true, window.ReasonBadPattern: true,
+	window.ReasonSparesNothing: true, window.ReasonCoarsens: true, window.ReasonMixedUnits: true,
 }
 
 // ExitCode returns the process exit code for err.

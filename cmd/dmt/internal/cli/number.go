@@ -22,11 +22,13 @@ func (o *Output) Number(n sketch.Number, towards int) string {
 }
 
 // Estimate formats the value, lower bound and upper bound of e. In a table, the value of an open
-// interval is described in words.
+// interval is described in words. Elsewhere an unknown value is NaN.
 func (o *Output) Estimate(e sketch.Estimate) []string {
 	value := e.Value.String()
 	if o.Format == "table" {
 		value = display.Value(e)
+	} else if e.OpenBelow && e.OpenAbove {
+		value = "NaN"
 	}
 	return []string{value, o.Edge(e.Lower, -1, e.OpenBelow), o.Edge(e.Upper, 1, e.OpenAbove)}
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"encoding/csv"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Output holds the output flags and formats results accordingly.
@@ -28,8 +30,9 @@ type Output struct {
 	UTC    bool   // show times in UTC in tables too; JSON and CSV always do
 	Times         // tables use the zone of --tz
 
-	// OffersValue makes Flags accept the format "value". All tables must then have a column of that name.
-	OffersValue bool
+	// OffersValue makes Flags accept the format "value". All tables must then have the columns q, value and upper.
+	OffersValue     bool
+	hasUnknownValue bool
 
 	MissingClusters []string // sorted names of the clusters that the result lacks; see Connection.PartialFlag
 	noteUpperBounds func()   // notes once that node counts are upper bounds
@@ -87,7 +90,7 @@ func (o *Output) Write(w io.Writer, t Table, m proto.Message) error {
 		t = o.markPartial(t)
 		return t.WriteCSV(w)
 	case "value":
-		return t.writeValues(w)
+		return o.writeValues(w, t)
 	}
 	return t.WriteText(w)
 }
@@ -116,11 +119,18 @@ func (o *Output) WriteList(w io.Writer, t Table, jsonKey string, list []proto.Me
 }
 
 // writeValues writes only the cells of the column "value", one a line. A shell would misread an exponent.
-func (t *Table) writeValues(w io.Writer) error {
-	column := slices.Index(t.Header, "value")
+// Without its bounds, a quantile that may be arbitrarily larger would mislead, so it is written as NaN.
+func (o *Output) writeValues(w io.Writer, t Table) error {
+	cellOf := func(row []string, column string) string { return row[slices.Index(t.Header, column)] }
 	var b bytes.Buffer
 	for _, row := range t.Rows {
-		cell := row[column]
+		cell := cellOf(row, "value")
+
+		// A mean has open bounds too, but the senders' sums give its value.
+		_, notQuantile := strconv.ParseFloat(cellOf(row, "q"), 64)
+		if notQuantile == nil && cellOf(row, "upper") == sketch.Inf(1).String() {
+			cell, o.hasUnknownValue = "NaN", true
+		}
 		if f, err := strconv.ParseFloat(cell, 64); err == nil && strings.Contains(cell, "e") { // integers may exceed a float
 			cell = strconv.FormatFloat(f, 'f', -1, 64)
 		}
@@ -128,6 +138,14 @@ func (t *Table) writeValues(w io.Writer) error {
 	}
 	_, err := b.WriteTo(w)
 	return err
+}
+
+// UnknownValueError returns an error with ExitUndecided if the format "value" has written NaN.
+func (o *Output) UnknownValueError() error {
+	if !o.hasUnknownValue {
+		return nil
+	}
+	return ExitError{Code: ExitUndecided, Err: errors.New("a quantile is unknown, because the senders' buckets give it no upper bound; -o csv has its lower bound")}
 }
 
 // WriteCSV writes the header and the rows.

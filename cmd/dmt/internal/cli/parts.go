@@ -34,7 +34,7 @@ func (w *PartWriter) Rows(t Table) error {
 	t = w.Output.markPartial(t)
 	switch {
 	case w.Output.Format == "value":
-		return t.writeValues(w.To)
+		return w.Output.writeValues(w.To, t)
 	case w.outputStarted && w.Output.Format == "csv":
 		return t.WriteRows(w.To)
 	case w.outputStarted:

@@ -205,7 +205,7 @@ func (t *Times) describeZonelessTimes(now time.Time) string {
 }
 
 // ReadQuery parses a query request. Its calendar and its steps of whole days follow the zone in which its
-// times are read. It warns of hours and exceptions that are probably mistaken.
+// times are read. It warns of steps and hours that are probably mistaken.
 func (t *Times) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
 	zone, err := t.resolve(now, api.CalendarField(r) != "")
 	if err != nil {
@@ -228,7 +228,7 @@ func (t *Times) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, e
 		t.hasRelativeCalendar = true
 	}
 
-	for _, warning := range api.CalendarWarnings(r, now, zone) {
+	for _, warning := range api.CalendarWarnings(r) {
 		t.warnOnce("--" + warning)
 	}
 	return q, nil

@@ -18,7 +18,7 @@ import (
 )
 
 // PrintNotes prints the notes and warnings for a result: calendar, missing nodes, quarantines, unmatched
-// nodes, mixed units and problems of senders.
+// nodes and problems of senders.
 func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteCalendar(to, answer)
 	for _, note := range []string{missingNodesNote(o, answer), quarantineNote(o, answer.Quarantines)} {
@@ -27,7 +27,6 @@ func PrintNotes(to io.Writer, o *cli.Output, answer window.Answer) {
 		}
 	}
 	WarnUnmatched(to, answer.Unmatched)
-	WarnUnits(to, answer)
 	WarnSenders(to, answer.Warnings)
 }
 
@@ -121,45 +120,11 @@ func quarantineNote(o *cli.Output, quarantines int) string {
 	return fmt.Sprintf(`%d quarantines may exclude values from this result; see "dmt quarantine"`, quarantines)
 }
 
-// WarnUnits prints a warning if a result merges values of different units.
-func WarnUnits(to io.Writer, answer window.Answer) { warnOfMixedUnits(to, MixedUnits(answer)) }
-
-// WarnAllUnits is WarnUnits for a result of one group.
-func WarnAllUnits(to io.Writer, metric window.Metric, all, conflicting []string) {
-	WarnUnits(to, window.Answer{Metric: metric, Units: conflicting, Results: []window.Result{{Units: all}}})
-}
-
-// MixedUnits returns the units for the warning of WarnUnits, or nil.
-func MixedUnits(answer window.Answer) []string {
-	if len(answer.Units) > 0 {
-		return answer.Units
-	}
-
-	// Values without a unit are no conflict to the cluster, although their name may imply another unit.
-	for _, r := range answer.Results {
-		if len(r.Units) < 2 {
-			continue
-		}
-		if units := plot.MixedUnits(answer.Metric.Name(), r.Units); units != nil {
-			return units
-		}
-	}
-	return nil
-}
-
-func warnOfMixedUnits(to io.Writer, units []string) {
-	if len(units) > 1 {
-		cli.Notef(to, `warning: values of different units are merged (%s); select one with unit=%q, or use "dmt query --group-by unit"`,
-			cli.Printable(strings.Join(units, ", ")), units[0])
-	}
-}
-
 // NoteCounts prints the warnings and notes that accompany a result of range counts or histograms.
 func NoteCounts(to io.Writer, o *cli.Output, answer window.Answer) {
 	o.NoteCalendar(to, answer)
 	WarnUnmatched(to, answer.Unmatched)
 	WarnSenders(to, answer.Warnings)
-	WarnUnits(to, answer)
 	ExplainCounts(to, o, answer)
 }
 

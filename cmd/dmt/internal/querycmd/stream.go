@@ -19,8 +19,7 @@ type StreamWriter struct {
 }
 
 // WriteAll writes all parts of a streamed query result. It returns the first part, which has the
-// metadata but no results, and the MixedUnits of all parts. If the stream fails, the output is left incomplete, such as JSON without
-// its closing brackets.
+// metadata but no results. If the stream fails, the output is left incomplete, such as JSON without its closing brackets.
 func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (head window.Answer, err error) {
 	started := false
 	for part, err := range parts {
@@ -34,9 +33,6 @@ func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (he
 			err = w.writeHeader(head)
 		default:
 			w.Coarse.Add(part.Results)
-			if head.Units == nil {
-				head.Units = MixedUnits(part)
-			}
 			err = w.writeResults(part)
 		}
 		if err != nil {

@@ -362,7 +362,9 @@ type BeginResponse struct {
 	// stale_cause as a whole sentence. Gateways of 0.10.2 read it to tell whether the data is stale.
 	StaleNotice string `protobuf:"bytes,6,opt,name=stale_notice,json=staleNotice,proto3" json:"stale_notice,omitempty"`
 	StaleCause  string `protobuf:"bytes,70,opt,name=stale_cause,json=staleCause,proto3" json:"stale_cause,omitempty"`
-	HasTokens   bool   `protobuf:"varint,7,opt,name=has_tokens,json=hasTokens,proto3" json:"has_tokens,omitempty"`
+	// With stale_cause, the time up to which the member has all values, in Unix milliseconds.
+	CompleteUntilMs int64 `protobuf:"varint,11,opt,name=complete_until_ms,json=completeUntilMs,proto3" json:"complete_until_ms,omitempty"`
+	HasTokens       bool  `protobuf:"varint,7,opt,name=has_tokens,json=hasTokens,proto3" json:"has_tokens,omitempty"`
 	// The caller's token is limited, and these are its sorted patterns of metric names.
 	Limited        bool     `protobuf:"varint,8,opt,name=limited,proto3" json:"limited,omitempty"`
 	MetricPatterns []string `protobuf:"bytes,9,rep,name=metric_patterns,json=metricPatterns,proto3" json:"metric_patterns,omitempty"`
@@ -449,6 +451,13 @@ func (x *BeginResponse) GetStaleCause() string {
 		return x.StaleCause
 	}
 	return ""
+}
+
+func (x *BeginResponse) GetCompleteUntilMs() int64 {
+	if x != nil {
+		return x.CompleteUntilMs
+	}
+	return 0
 }
 
 func (x *BeginResponse) GetHasTokens() bool {
@@ -2008,7 +2017,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12 \n" +
 	"\fmay_be_stale\x18\x03 \x01(\bR\n" +
 	"mayBeStale\x12\x0e\n" +
-	"\x02tz\x18\x04 \x01(\tR\x02tz\"\xe8\x03\n" +
+	"\x02tz\x18\x04 \x01(\tR\x02tz\"\x94\x04\n" +
 	"\rBeginResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
@@ -2018,7 +2027,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\bretained\x18\x05 \x01(\v2\f.dmt.v1.GridR\bretained\x12!\n" +
 	"\fstale_notice\x18\x06 \x01(\tR\vstaleNotice\x12\x1f\n" +
 	"\vstale_cause\x18F \x01(\tR\n" +
-	"staleCause\x12\x1d\n" +
+	"staleCause\x12*\n" +
+	"\x11complete_until_ms\x18\v \x01(\x03R\x0fcompleteUntilMs\x12\x1d\n" +
 	"\n" +
 	"has_tokens\x18\a \x01(\bR\thasTokens\x12\x18\n" +
 	"\alimited\x18\b \x01(\bR\alimited\x12'\n" +

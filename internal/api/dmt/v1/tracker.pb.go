@@ -3229,9 +3229,6 @@ type QueryResponse struct {
 	// Before this time, steps and periods follow UTC days instead, because the remaining buckets are too wide to
 	// split at midnight in the zone. Absent if all steps follow the zone.
 	UtcDaysUntil *timestamppb.Timestamp `protobuf:"bytes,46,opt,name=utc_days_until,json=utcDaysUntil,proto3" json:"utc_days_until,omitempty"`
-	// The units, sorted, of metrics that were merged in one group although their units
-	// differ. Absent unless a group mixes at least two.
-	Units *structpb.ListValue `protobuf:"bytes,50,opt,name=units,proto3" json:"units,omitempty"` // a list of strings
 	// The entries of nodes and exclude that match no node of the metric. Absent if all match.
 	Unmatched *NodeMatches `protobuf:"bytes,51,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	// Human-readable warnings about recent conflicts or losses among the points of the metric name.
@@ -3393,13 +3390,6 @@ func (x *QueryResponse) GetCalendar() *Calendar {
 func (x *QueryResponse) GetUtcDaysUntil() *timestamppb.Timestamp {
 	if x != nil {
 		return x.UtcDaysUntil
-	}
-	return nil
-}
-
-func (x *QueryResponse) GetUnits() *structpb.ListValue {
-	if x != nil {
-		return x.Units
 	}
 	return nil
 }
@@ -7628,7 +7618,6 @@ type OutliersResponse struct {
 	// As in QueryResponse.
 	Unmatched *NodeMatches        `protobuf:"bytes,17,opt,name=unmatched,proto3" json:"unmatched,omitempty"`
 	Warnings  *structpb.ListValue `protobuf:"bytes,18,opt,name=warnings,proto3" json:"warnings,omitempty"`
-	Units     *structpb.ListValue `protobuf:"bytes,19,opt,name=units,proto3" json:"units,omitempty"`
 	// As in QueryResponse.
 	MissingClusters *structpb.ListValue    `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
 	ExpiredBefore   *timestamppb.Timestamp `protobuf:"bytes,20,opt,name=expired_before,json=expiredBefore,proto3" json:"expired_before,omitempty"`
@@ -7792,13 +7781,6 @@ func (x *OutliersResponse) GetUnmatched() *NodeMatches {
 func (x *OutliersResponse) GetWarnings() *structpb.ListValue {
 	if x != nil {
 		return x.Warnings
-	}
-	return nil
-}
-
-func (x *OutliersResponse) GetUnits() *structpb.ListValue {
-	if x != nil {
-		return x.Units
 	}
 	return nil
 }
@@ -8235,7 +8217,6 @@ type ExplainResponse struct {
 	Narrowed bool `protobuf:"varint,12,opt,name=narrowed,proto3" json:"narrowed,omitempty"`
 	// As in QueryResponse, for both windows together.
 	Warnings        *structpb.ListValue `protobuf:"bytes,13,opt,name=warnings,proto3" json:"warnings,omitempty"`
-	Units           *structpb.ListValue `protobuf:"bytes,14,opt,name=units,proto3" json:"units,omitempty"`
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
 	// The labels and nodes whose own values have moved most, whatever the verdict and q. Strongest first.
 	Movers []*Mover `protobuf:"bytes,15,rep,name=movers,proto3" json:"movers,omitempty"`
@@ -8368,13 +8349,6 @@ func (x *ExplainResponse) GetNarrowed() bool {
 func (x *ExplainResponse) GetWarnings() *structpb.ListValue {
 	if x != nil {
 		return x.Warnings
-	}
-	return nil
-}
-
-func (x *ExplainResponse) GetUnits() *structpb.ListValue {
-	if x != nil {
-		return x.Units
 	}
 	return nil
 }
@@ -15932,7 +15906,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0e_presence_only\":\n" +
 	"\fResultSeries\x12\x16\n" +
 	"\x06values\x18\x01 \x03(\tR\x06values\x12\x12\n" +
-	"\x04node\x18\x02 \x01(\tR\x04node\"\xbf\b\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\"\x93\b\n" +
 	"\rQueryResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -15951,8 +15925,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tmax_share\x18) \x01(\tH\x03R\bmaxShare\x88\x01\x01\x12\x13\n" +
 	"\x02tz\x18- \x01(\tH\x04R\x02tz\x88\x01\x01\x12,\n" +
 	"\bcalendar\x18/ \x01(\v2\x10.dmt.v1.CalendarR\bcalendar\x12@\n" +
-	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x120\n" +
-	"\x05units\x182 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x121\n" +
+	"\x0eutc_days_until\x18. \x01(\v2\x1a.google.protobuf.TimestampR\futcDaysUntil\x121\n" +
 	"\tunmatched\x183 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
 	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12A\n" +
@@ -15964,7 +15937,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05_voteB\f\n" +
 	"\n" +
 	"_max_shareB\x05\n" +
-	"\x03_tz\"\xca\x01\n" +
+	"\x03_tzJ\x04\b2\x103\"\xca\x01\n" +
 	"\bCalendar\x12\x1b\n" +
 	"\x06period\x18\x01 \x01(\tH\x00R\x06period\x88\x01\x01\x12\x17\n" +
 	"\x04step\x18\x02 \x01(\tH\x01R\x04step\x88\x01\x01\x12\x14\n" +
@@ -16365,7 +16338,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04_topB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\x8b\b\n" +
+	"\b_partial\"\xdf\a\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -16387,12 +16360,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\boutliers\x18\x0f \x03(\v2\x0f.dmt.v1.OutlierR\boutliers\x125\n" +
 	"\vresolutions\x18\x10 \x01(\v2\x13.dmt.v1.ResolutionsR\vresolutions\x121\n" +
 	"\tunmatched\x18\x11 \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x126\n" +
-	"\bwarnings\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x120\n" +
-	"\x05units\x18\x13 \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12E\n" +
+	"\bwarnings\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12A\n" +
 	"\x0eexpired_before\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBefore\x127\n" +
 	"\tall_units\x18\x15 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\x12 \n" +
-	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hint\"\x83\x02\n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hintJ\x04\b\x13\x10\x14\"\x83\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -16440,7 +16412,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xd2\x06\n" +
+	"\b_partial\"\xa6\x06\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\averdict\x18\x01 \x01(\tR\averdict\x12\x19\n" +
 	"\x05doubt\x18\x02 \x01(\tH\x00R\x05doubt\x88\x01\x01\x12%\n" +
@@ -16457,8 +16429,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"candidates\x18\v \x01(\rR\n" +
 	"candidates\x12\x1a\n" +
 	"\bnarrowed\x18\f \x01(\bR\bnarrowed\x126\n" +
-	"\bwarnings\x18\r \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x120\n" +
-	"\x05units\x18\x0e \x01(\v2\x1a.google.protobuf.ListValueR\x05units\x12E\n" +
+	"\bwarnings\x18\r \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12%\n" +
 	"\x06movers\x18\x0f \x03(\v2\r.dmt.v1.MoverR\x06movers\x12?\n" +
 	"\x0fother_quantiles\x18\x10 \x03(\v2\x16.dmt.v1.QuantileChangeR\x0eotherQuantiles\x12\x17\n" +
@@ -16466,7 +16437,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tall_units\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\x12 \n" +
 	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hintB\b\n" +
 	"\x06_doubtB\a\n" +
-	"\x05_unit\"\xec\x02\n" +
+	"\x05_unitJ\x04\b\x0e\x10\x0f\"\xec\x02\n" +
 	"\x0eComparedWindow\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -17436,356 +17407,353 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
 	194, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	195, // 42: dmt.v1.QueryResponse.units:type_name -> google.protobuf.ListValue
-	41,  // 43: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	195, // 44: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 45: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 46: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	172, // 47: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	42,  // 48: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	41,  // 49: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	39,  // 50: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	50,  // 51: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	46,  // 52: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	194, // 53: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	194, // 54: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	49,  // 55: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	196, // 56: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	196, // 57: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	196, // 58: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	48,  // 59: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	49,  // 60: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	194, // 61: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	194, // 62: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	194, // 63: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	196, // 64: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	196, // 65: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	60,  // 66: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	197, // 67: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	55,  // 68: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	54,  // 69: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	51,  // 70: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	52,  // 71: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	195, // 72: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	60,  // 73: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	60,  // 74: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	53,  // 75: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	60,  // 76: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	56,  // 77: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	57,  // 78: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	58,  // 79: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	196, // 80: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	196, // 81: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	196, // 82: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	196, // 83: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	196, // 84: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	59,  // 85: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	59,  // 86: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	196, // 87: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	196, // 88: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	196, // 89: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	196, // 90: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	37,  // 91: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	39,  // 92: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	68,  // 93: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	195, // 94: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	172, // 95: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	66,  // 96: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	65,  // 97: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
-	67,  // 98: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	67,  // 99: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	194, // 100: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	194, // 101: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	71,  // 102: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	195, // 103: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 104: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 105: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	194, // 106: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	74,  // 107: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	41,  // 108: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	195, // 109: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	172, // 110: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	194, // 111: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	74,  // 112: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
-	74,  // 113: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
-	77,  // 114: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
-	77,  // 115: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
-	77,  // 116: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
-	194, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 119: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 120: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	194, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	194, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	194, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 125: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 126: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	81,  // 127: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	194, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 130: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
-	87,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	195, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	194, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	194, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	194, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	194, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	194, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	194, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	91,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	91,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	90,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	195, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 148: dmt.v1.OutliersResponse.units:type_name -> google.protobuf.ListValue
-	195, // 149: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 150: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	195, // 151: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	172, // 152: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 153: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 154: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	91,  // 155: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	196, // 156: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	196, // 157: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	196, // 158: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	196, // 159: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	95,  // 160: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	94,  // 161: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	94,  // 162: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	98,  // 163: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	98,  // 164: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	195, // 165: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 166: dmt.v1.ExplainResponse.units:type_name -> google.protobuf.ListValue
-	195, // 167: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	96,  // 168: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	97,  // 169: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	195, // 170: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	172, // 171: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	194, // 172: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	194, // 173: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	194, // 174: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	194, // 175: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 176: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	194, // 177: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	187, // 178: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	188, // 179: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	98,  // 180: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	98,  // 181: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	189, // 182: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	190, // 183: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	98,  // 184: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	98,  // 185: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	99,  // 186: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	99,  // 187: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 188: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	194, // 189: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	111, // 190: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	112, // 191: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	109, // 192: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	110, // 193: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	108, // 194: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	194, // 195: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	107, // 196: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	102, // 197: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	103, // 198: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	101, // 199: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	106, // 200: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	194, // 201: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	191, // 202: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	112, // 203: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	121, // 204: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	194, // 205: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	194, // 206: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	194, // 207: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	121, // 208: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	127, // 209: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	138, // 210: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	133, // 211: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	133, // 212: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	133, // 213: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	137, // 214: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	194, // 215: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	194, // 216: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	194, // 217: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 218: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	194, // 219: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 220: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	194, // 221: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	194, // 222: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	112, // 223: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	147, // 224: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	148, // 225: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	153, // 226: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	154, // 227: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	194, // 228: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	157, // 229: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	158, // 230: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	194, // 231: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	111, // 232: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 233: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	194, // 234: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	194, // 235: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	196, // 236: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	196, // 237: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	161, // 238: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 239: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 240: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	196, // 241: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	196, // 242: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	166, // 243: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	165, // 244: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	166, // 245: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	165, // 246: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	192, // 247: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	166, // 248: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	108, // 249: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	166, // 250: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	172, // 251: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	173, // 252: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	176, // 253: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	177, // 254: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	195, // 255: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 256: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	194, // 257: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	176, // 258: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	194, // 259: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	184, // 260: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	194, // 261: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 262: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	195, // 263: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 264: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	195, // 265: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	182, // 266: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	195, // 267: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	194, // 268: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	183, // 269: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	183, // 270: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	193, // 271: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	194, // 272: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	194, // 273: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	194, // 274: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	185, // 275: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	185, // 276: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 277: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 278: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	194, // 279: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	194, // 280: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 281: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 282: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 283: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 284: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 285: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 286: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 287: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 288: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 289: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 290: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 291: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 292: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 293: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 294: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 295: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 296: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	174, // 297: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 298: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 299: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 300: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 301: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 302: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 303: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 304: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	180, // 305: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	100, // 306: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	113, // 307: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	115, // 308: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	117, // 309: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	130, // 310: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	131, // 311: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	134, // 312: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	135, // 313: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	139, // 314: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	141, // 315: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	142, // 316: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	119, // 317: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	122, // 318: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	123, // 319: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	143, // 320: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	145, // 321: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 322: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	155, // 323: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	149, // 324: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	151, // 325: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	163, // 326: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	167, // 327: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	169, // 328: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 329: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	162, // 330: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	125, // 331: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	128, // 332: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	178, // 333: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 334: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 335: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 336: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 337: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 338: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 339: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 340: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 341: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 342: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 343: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 344: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 345: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 346: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 347: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 348: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	175, // 349: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 350: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 351: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 352: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 353: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 354: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 355: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 356: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	181, // 357: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	101, // 358: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	114, // 359: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	116, // 360: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	118, // 361: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	132, // 362: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	132, // 363: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	136, // 364: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	136, // 365: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	140, // 366: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	140, // 367: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	140, // 368: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	120, // 369: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	121, // 370: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	124, // 371: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	144, // 372: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	146, // 373: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 374: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	156, // 375: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	150, // 376: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	152, // 377: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	164, // 378: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	168, // 379: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	170, // 380: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 381: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	147, // 382: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	126, // 383: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	129, // 384: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	179, // 385: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 386: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	335, // [335:387] is the sub-list for method output_type
-	283, // [283:335] is the sub-list for method input_type
-	283, // [283:283] is the sub-list for extension type_name
-	283, // [283:283] is the sub-list for extension extendee
-	0,   // [0:283] is the sub-list for field type_name
+	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	195, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	172, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	194, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	194, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	196, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	196, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	196, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	194, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	194, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	194, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	196, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	196, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	197, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	195, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	60,  // 75: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	196, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	196, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	196, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	196, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	196, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	196, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	196, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	196, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	196, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	195, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	172, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
+	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	194, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	194, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	195, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	194, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	195, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	172, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	194, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	74,  // 111: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
+	74,  // 112: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
+	77,  // 113: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
+	77,  // 114: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
+	77,  // 115: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
+	194, // 116: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 117: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 118: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 119: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	194, // 120: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	194, // 121: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	194, // 122: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 123: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 124: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 125: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	81,  // 126: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	194, // 127: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 128: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 129: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
+	87,  // 130: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	195, // 131: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 132: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	194, // 133: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	194, // 134: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	194, // 135: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	194, // 136: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 137: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	194, // 138: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	194, // 139: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 140: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	91,  // 141: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	91,  // 142: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	90,  // 143: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 144: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 145: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	195, // 146: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 147: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 148: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	195, // 149: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	172, // 150: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 151: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 152: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	91,  // 153: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	196, // 154: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	196, // 155: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	196, // 156: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	196, // 157: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	95,  // 158: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	94,  // 159: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	94,  // 160: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	98,  // 161: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	98,  // 162: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	195, // 163: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 164: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	96,  // 165: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	97,  // 166: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	195, // 167: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	172, // 168: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	194, // 169: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	194, // 170: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	194, // 171: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	194, // 172: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 173: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	194, // 174: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	187, // 175: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	188, // 176: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	98,  // 177: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	98,  // 178: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	189, // 179: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	190, // 180: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	98,  // 181: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	98,  // 182: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	99,  // 183: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	99,  // 184: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 185: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	194, // 186: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	111, // 187: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	112, // 188: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	109, // 189: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	110, // 190: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	108, // 191: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	194, // 192: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	107, // 193: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	102, // 194: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	103, // 195: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	101, // 196: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	106, // 197: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	194, // 198: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	191, // 199: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	112, // 200: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	121, // 201: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	194, // 202: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	194, // 203: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	194, // 204: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	121, // 205: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	127, // 206: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	138, // 207: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	133, // 208: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	133, // 209: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	133, // 210: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	137, // 211: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	194, // 212: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	194, // 213: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	194, // 214: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 215: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	194, // 216: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 217: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	194, // 218: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	194, // 219: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	112, // 220: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	147, // 221: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	148, // 222: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	153, // 223: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	154, // 224: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	194, // 225: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	157, // 226: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	158, // 227: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	194, // 228: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	111, // 229: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 230: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	194, // 231: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	194, // 232: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	196, // 233: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	196, // 234: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	161, // 235: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 236: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 237: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	196, // 238: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	196, // 239: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	166, // 240: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	165, // 241: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	166, // 242: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	165, // 243: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	192, // 244: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	166, // 245: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	108, // 246: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	166, // 247: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	172, // 248: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	173, // 249: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	176, // 250: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	177, // 251: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	195, // 252: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 253: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	194, // 254: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	176, // 255: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	194, // 256: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	184, // 257: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	194, // 258: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 259: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	195, // 260: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 261: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	195, // 262: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	182, // 263: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	195, // 264: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	194, // 265: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	183, // 266: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	183, // 267: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	193, // 268: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	194, // 269: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	194, // 270: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	194, // 271: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	185, // 272: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	185, // 273: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 274: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 275: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	194, // 276: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	194, // 277: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 278: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 279: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 280: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 281: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 282: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 283: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 284: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 285: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 286: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 287: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 288: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 289: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 290: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 291: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 292: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 293: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	174, // 294: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 295: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 296: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 297: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 298: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 299: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 300: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 301: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	180, // 302: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	100, // 303: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	113, // 304: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	115, // 305: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	117, // 306: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	130, // 307: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	131, // 308: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	134, // 309: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	135, // 310: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	139, // 311: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	141, // 312: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	142, // 313: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	119, // 314: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	122, // 315: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	123, // 316: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	143, // 317: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	145, // 318: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 319: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	155, // 320: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	149, // 321: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	151, // 322: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	163, // 323: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	167, // 324: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	169, // 325: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 326: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	162, // 327: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	125, // 328: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	128, // 329: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	178, // 330: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 331: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 332: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 333: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 334: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 335: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 336: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 337: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 338: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 339: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 340: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 341: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 342: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 343: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 344: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 345: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	175, // 346: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 347: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 348: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 349: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 350: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 351: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 352: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 353: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	181, // 354: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	101, // 355: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	114, // 356: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	116, // 357: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	118, // 358: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	132, // 359: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	132, // 360: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	136, // 361: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	136, // 362: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	140, // 363: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	140, // 364: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	140, // 365: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	120, // 366: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	121, // 367: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	124, // 368: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	144, // 369: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	146, // 370: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 371: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	156, // 372: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	150, // 373: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	152, // 374: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	164, // 375: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	168, // 376: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	170, // 377: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 378: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	147, // 379: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	126, // 380: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	129, // 381: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	179, // 382: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 383: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	332, // [332:384] is the sub-list for method output_type
+	280, // [280:332] is the sub-list for method input_type
+	280, // [280:280] is the sub-list for extension type_name
+	280, // [280:280] is the sub-list for extension extendee
+	0,   // [0:280] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
