@@ -18,17 +18,48 @@ const maxDeleteHistoryBytes = 64 << 10
 //
 // An entry begins at the catalogue's time bound of its metrics. Members may differ in that bound, by
 // time without values, so Hash omits the history.
+//
+// A delete without a start has a second entry, for the time before that bound. An import leaves that time empty,
+// but PromQL still takes it from the upstream, since the cluster never had it.
 type deleteHistory []Deletion
+
+func isEarlierTime(d Deletion) bool {
+	return d.Span.From == window.MinTime && d.Span.To != window.MaxTime
+}
+
+// withEarlierTime returns the history with the second entry of a delete, which displaces no first one.
+func (h deleteHistory) withEarlierTime(d Deletion) deleteHistory {
+	return append(slices.Clip(h), d).withoutExcessEarlierTime()
+}
+
+// withoutExcessEarlierTime drops the oldest second entries until the history fits, or has none.
+func (h deleteHistory) withoutExcessEarlierTime() (kept deleteHistory) {
+	excessBytes := h.encodedBytes() - maxDeleteHistoryBytes
+	if excessBytes <= 0 {
+		return h
+	}
+
+	for i, d := range h {
+		if excessBytes > 0 && isEarlierTime(d) {
+			excessBytes -= h[i : i+1].encodedBytes()
+		} else {
+			kept = append(kept, d)
+		}
+	}
+	return kept
+}
 
 // withDelete returns the history with one more delete. If the history is full, the deletes of that
 // name and those nodes become one entry for all label sets. If that is not enough, the oldest go.
 func (h deleteHistory) withDelete(d Deletion) deleteHistory {
-	if next := append(slices.Clip(h), d); next.encodedBytes() <= maxDeleteHistoryBytes {
-		return next
+	h = append(slices.Clip(h), d).withoutExcessEarlierTime()
+	if h.encodedBytes() <= maxDeleteHistoryBytes {
+		return h
 	}
+
 	name := window.Metric(d.Metric).Name()
 	var next deleteHistory
-	for _, o := range h {
+	for _, o := range h[:len(h)-1] {
 		if window.Metric(o.Metric).Name() == name && slices.Equal(o.Nodes, d.Nodes) {
 			d.Metric, d.Span = name+"{*}", spanset.Enclosing(d.Span, o.Span)
 		} else {
@@ -69,7 +100,7 @@ func (s *state) listExclusions(name string) (list []Quarantine) {
 		}
 	}
 	for _, d := range s.pastDeletes {
-		if window.Metric(d.Metric).Name() == name {
+		if window.Metric(d.Metric).Name() == name && !isEarlierTime(d) {
 			list = append(list, Quarantine{Deletion: d})
 		}
 	}

@@ -75,3 +75,17 @@ func (h deleteHistory) append(b []byte) []byte {
 	}
 	return b
 }
+
+func TestDeleteHistory_EarlierTimeDisplacesNoDelete(t *testing.T) {
+	var h, want deleteHistory
+	for i := range 500 { // the first entries fit, but not all second ones
+		d := Deletion{Metric: fmt.Sprint(strings.Repeat("m", 100), i), Span: spanOf(10, 20)}
+		want = append(want, d)
+		h = h.withDelete(d).withEarlierTime(Deletion{Metric: d.Metric, Span: spanOf(allTime.From, 10)})
+	}
+
+	first := slices.DeleteFunc(slices.Clone(h), isEarlierTime)
+	if len(first) != len(want) || !isEarlierTime(h[len(h)-1]) || h.encodedBytes() > maxDeleteHistoryBytes {
+		t.Errorf("the history has %d of %d deletes in %d bytes, and ends with %v", len(first), len(want), h.encodedBytes(), h[len(h)-1])
+	}
+}

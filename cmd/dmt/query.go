@@ -97,7 +97,10 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 
 func runQuery(ctx context.Context, s cli.Streams, a *queryArgs) error {
 	if a.backupFile != "" {
-		return queryFile(ctx, s, a)
+		return cli.WithFileOnDisk(s, a.backupFile, func(path string) error {
+			a.backupFile = path
+			return queryFile(ctx, s, a)
+		})
 	}
 	if err := querycmd.ConvertThresholds(ctx, &a.RequestFlags, &a.request); err != nil {
 		return err

@@ -99,6 +99,9 @@ Connection and output flags can also be set in the environment: --addr is DMT_AD
 Commands that run a service or ingest values read all their flags from there too. Flags
 that select what to query, change or check are read only from the command line.
 
+In place of a file, - means standard input or output. It is refused where no stream can
+serve, as for a directory. Write ./- for a file of that name.
+
 Exit codes:
   0  success
   1  failure

@@ -18,7 +18,7 @@ import (
 
 var (
 	// pathPlaceholders are the words by which the help of a flag says that it takes a path.
-	pathPlaceholders = []string{"file", "backup", "directory", "path"}
+	pathPlaceholders = []string{"file", "directory", "path"}
 
 	// stdinFlags take "-" for standard input, and stdoutFlags for standard output.
 	stdinFlags = []string{
@@ -28,6 +28,12 @@ var (
 	}
 	stdoutFlags = []string{"audit-log", "save"}
 )
+
+// readsStdin reports whether a flag takes "-" for standard input. --file does so where it names a backup.
+func readsStdin(f *pflag.Flag) bool {
+	placeholder, _ := pflag.UnquoteUsage(f)
+	return slices.Contains(stdinFlags, f.Name) || placeholder == "backup"
+}
 
 // checkDashes returns a usage error if "-" stands where no stream can serve, or if standard input has two readers.
 func checkDashes(cmd *cobra.Command, args []string) error {
@@ -39,7 +45,7 @@ func checkDashes(cmd *cobra.Command, args []string) error {
 	var err error
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		placeholder, _ := pflag.UnquoteUsage(f)
-		takesStream := slices.Contains(stdinFlags, f.Name) || slices.Contains(stdoutFlags, f.Name)
+		takesStream := readsStdin(f) || slices.Contains(stdoutFlags, f.Name)
 		if err == nil && slices.Contains(pathPlaceholders, placeholder) && !takesStream && f.Value.String() == fileops.Stream {
 			err = BadFlagf(f.Name, "needs a %s on disk, and cannot be a standard stream; %s", placeholder, remedy)
 		}
@@ -58,7 +64,7 @@ func checkDashes(cmd *cobra.Command, args []string) error {
 func CheckStdinReaders(cmd *cobra.Command, commandReads bool) error {
 	var readers []string
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
-		if slices.Contains(stdinFlags, f.Name) && f.Value.String() == fileops.Stream {
+		if readsStdin(f) && f.Value.String() == fileops.Stream {
 			readers = append(readers, "--"+f.Name)
 		}
 	})
