@@ -12,9 +12,9 @@ import (
 // Without any Base field, the base is the preceding window of the same length.
 type ExplainQuery struct {
 	// Query selects the metrics, the window, the nodes, their weighting and the consistency level. It
-	// has at most one quantile. A cluster ignores Zone, Align and Method. Check replaces Period by its span
-	// in Zone, and makes the period before it the default base. It rejects groups, steps, Hours, Except,
-	// Quarantined, counts, statistics and histograms.
+	// has at most one quantile. A cluster ignores Zone. Check replaces Period by its span in Zone, and makes the
+	// period before it the default base. It rejects groups, steps, Hours, Except, Quarantined, Align, Method, counts, statistics and
+	// histograms.
 	Query
 	// BaseOffset moves the window into the past to give the base. BaseSpan gives the base a window of
 	// its own instead.
@@ -34,7 +34,11 @@ func (q ExplainQuery) Check(now time.Time, base Width) (_ ExplainQuery, err erro
 	case q.OmitsTime():
 		return q, q.rejectOmittedTime("an explanation")
 	case q.Quarantined:
-		return q, inputErrorf("quarantined", ReasonConflict, "does not apply to an explanation: query such values instead")
+		return q, inputErrorf("quarantined", ReasonConflict, "does not apply to an explanation: query such values, or release them")
+	case q.Method != Linear:
+		return q, inputErrorf("method", ReasonConflict, "does not apply to an explanation, whose quantiles are interpolated linearly")
+	case q.Align != Outward:
+		return q, inputErrorf("align", ReasonConflict, "does not apply to an explanation, which widens its windows to whole buckets")
 	case len(q.Quantiles) > 1:
 		return q, limitExceededError("quantiles", ReasonTooMany, len(q.Quantiles), 1, "quantiles")
 	case slices.Contains(q.Quantiles, 0) || slices.Contains(q.Quantiles, 1):

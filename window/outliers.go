@@ -21,8 +21,8 @@ const (
 // OutliersQuery requests the nodes that shift the overall median the most.
 type OutliersQuery struct {
 	// Query selects the metric, the window, the nodes to compare, and the consistency level. A
-	// cluster ignores Zone and Method. Check replaces Period by its span in Zone. It rejects quantiles,
-	// weighting, groups, steps, Hours, Except, Quarantined, counts, statistics and histograms.
+	// cluster ignores Zone. Check replaces Period by its span in Zone. It rejects quantiles, weighting, groups,
+	// steps, Hours, Except, Quarantined, Method, counts, statistics and histograms.
 	Query
 	// Top is the number of nodes to return. Zero means DefaultOutliers.
 	Top int
@@ -45,10 +45,12 @@ func (q OutliersQuery) Check(now time.Time, base Width) (OutliersQuery, error) {
 		return OutliersQuery{}, inputErrorf("quantiles", ReasonConflict, "does not apply to outliers, which are ranked by the median only")
 	case q.OmitsTime():
 		return OutliersQuery{}, q.rejectOmittedTime("outliers")
-	case q.Quarantined:
-		return OutliersQuery{}, inputErrorf("quarantined", ReasonConflict, "does not apply to outliers: query such values by node instead")
 	case q.Weighs():
 		return OutliersQuery{}, inputErrorf("vote", ReasonConflict, "does not apply to outliers, where each value has one vote")
+	case q.Quarantined:
+		return OutliersQuery{}, inputErrorf("quarantined", ReasonConflict, "does not apply to outliers: query such values by node, or release them")
+	case q.Method != Linear:
+		return OutliersQuery{}, inputErrorf("method", ReasonConflict, "does not apply to outliers, whose medians are interpolated linearly")
 	case q.Top == 0:
 		q.Top = DefaultOutliers
 	}

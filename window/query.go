@@ -146,8 +146,8 @@ type Query struct {
 	// Offset moves the span into the past. Check applies it before aligning the span, and then
 	// resets it to 0.
 	Offset time.Duration
-	// Quarantined selects only the quarantined values of the metric. A cluster ignores it in
-	// outliers, explanations and exports of sketches.
+	// Quarantined selects only the quarantined values of the metric. Outliers, explanations and
+	// exports of sketches reject it.
 	Quarantined bool
 	// Align determines whether a span that cuts a bucket is widened or rejected.
 	Align Align

@@ -83,14 +83,14 @@ var queryRequestTypes = []queryRequestType{
 	{name: "ReadRequest", send: sendAsPart},
 	{
 		name: "OutliersRequest", send: sendAsOutliers, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except Quarantined Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
-		ignored:   "Zone Method",
+		rejected:  "Hours Except Quantiles ByNode ByWeekday ByHour Vote MaxShare GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries Quarantined Method",
+		ignored:   "Zone",
 		ignoredIn: []string{"client.Outliers", "window.OutliersQuery"},
 	},
 	{
 		name: "ExplainRequest", send: sendAsExplain, sendsPeriodAsSpan: true,
-		rejected:  "Hours Except Quarantined ByNode ByWeekday ByHour GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries",
-		ignored:   "Zone Align Method",
+		rejected:  "Hours Except ByNode ByWeekday ByHour GroupBy Step CalendarStep Range Counts Stats Edges Bins BinScale Closed OnlySeries Quarantined Align Method",
+		ignored:   "Zone",
 		ignoredIn: []string{"client.Explain", "window.ExplainQuery"},
 	},
 	{
