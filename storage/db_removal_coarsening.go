@@ -11,7 +11,7 @@ import (
 )
 
 // FindCoarsening returns the spans in which a valid delete, quarantine or release would take finer buckets from
-// values that it does not delete, oldest first. It predicts Removed.Lost, but omits a loss that affects no value.
+// other nodes, or from a quarantined fleet, oldest first. It predicts Removed.Lost, without the losses that affect neither.
 // It knows only the first and last value of each other series, so it may also report a span in which they pause.
 func (db *DB) FindCoarsening(ctx context.Context, e *Entry) (lost []LostResolution, _ error) {
 	f := coarseningFinder{Deletion: e.Deletion}
@@ -101,8 +101,9 @@ func (f *coarseningFinder) coarsensValues(ctx context.Context, db *DB, taken win
 	}
 	defer v.close()
 
-	// A release changes metrics whose values are hidden, and a quarantine needs its own buckets again at the release.
-	coarsensMetric, hasOtherValues := f.isRelease, f.isQuarantine
+	// A release changes metrics whose values are hidden. A quarantine of the whole fleet needs its own fine buckets
+	// again at the release, while selected nodes keep all the buckets that they have.
+	coarsensMetric, hasOtherValues := f.isRelease, f.isQuarantine && f.nodes.All()
 
 	nodes := v.selectNodes(f.nodes)
 	examine := func(m *metric) error {

@@ -38,21 +38,19 @@ func (r *sloReport) withholdMet(reason string) {
 // withholdWidened withholds the verdicts on much more time than was asked for. Those hold for each of their parts only
 // if all values are good, or all are bad.
 func (r *sloReport) withholdWidened() {
-	warning := slices.IndexFunc(r.answer.Warnings, widening.IsWarning)
-	if warning < 0 {
-		return
-	}
+	isWindowWidened := slices.ContainsFunc(r.answer.Warnings, func(w string) bool { return widening.IsWarning(w) && !widening.IsStepWarning(w) })
+	steps := r.query.Steps(nil)
 
-	asked := r.answer.Asked
-	isWindowWidened := !widening.IsStepWarning(r.answer.Warnings[warning])
 	r.withhold("the buckets cover other time too; choose a window and steps on their edges", func(span window.Span, b errorBudget, isStep bool) bool {
-		exceedsWindow := isWindowWidened && span.Intersect(asked) != span
-		joinsSteps := isStep && r.steps.JoinsSteps(span)
-		return (exceedsWindow || joinsSteps) && b.used.Upper > 0 && b.used.Lower < b.count
+		exceedsWindow := isWindowWidened && span.Intersect(r.answer.Asked) != span
+
+		// Old steps are joined, or move to the days of UTC. Their middle tells which one was requested.
+		exceedsStep := isStep && widening.ExceedsTolerance(steps.At(span.From+span.Seconds()/2), span)
+		return (exceedsWindow || exceedsStep) && b.used.Upper > 0 && b.used.Lower < b.count
 	})
 
 	// A period that has moved to the days of UTC lacks some of its own time.
-	if widening.IsMoveWarning(r.answer.Warnings[warning]) {
+	if slices.ContainsFunc(r.answer.Warnings, widening.IsMoveWarning) {
 		r.hasUnjudgedTime = true
 		r.withhold("the buckets lack a part of the period; add --tz UTC", func(_ window.Span, b errorBudget, isStep bool) bool {
 			return !isStep && b.verdict() == sloMet

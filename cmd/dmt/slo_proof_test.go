@@ -39,6 +39,7 @@ func TestSLO_IsMetOnlyForTheRequestedTime(t *testing.T) {
 	// The verdict on a day holds for an hour of it only if all values agree.
 	f(0, 4*day, "--step 1d", cli.ExitFailure, "met met missed missed")
 	f(0, 4*day, "--step 1h", cli.ExitFailure, "met undecided missed undecided")
+	f(0, 2*day, "--step 1d --tz Asia/Tokyo", cli.ExitUndecided, "met undecided")
 	f(hour, 2*hour, "", cli.ExitOK, "met")
 	f(day+hour, day+2*hour, "", cli.ExitUndecided, "undecided")
 	f(day+12*hour, 3*day, "--step 1d", cli.ExitFailure, "undecided missed")

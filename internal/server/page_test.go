@@ -176,8 +176,14 @@ func TestPage_WithoutALeader(t *testing.T) {
 
 		// A graph keeps its history, and ends where the member's values do.
 		known := cluster.Server(last).Node().ClockMs() / 1000
-		graph := fmt.Sprintf("/api/v1/query_range?query=vector(1)&start=%d&end=%d&step=10", known-10, known+60)
-		f(graph, http.StatusOK, notice, fmt.Sprintf(`"values":[[%d,"1"],[%d,"1"]]}`, known-10, known))
+		graph := func(selector string) string {
+			expression := url.QueryEscape("histogram_count(sum(increase(" + selector + "))) or vector(1)")
+			return fmt.Sprintf("/api/v1/query_range?query=%s&start=%d&end=%d&step=10", expression, known, known+60)
+		}
+		f(graph("rtt[1h]"), http.StatusOK, notice, fmt.Sprintf(`"values":[[%d,"1"]]}`, known))
+		f(graph("rtt[1h] offset -1m"), http.StatusServiceUnavailable, "unknown")
+		f(graph(fmt.Sprint("rtt[1h] @ ", known+1)), http.StatusServiceUnavailable, "unknown")
+		f("/api/v1/query?query=1", http.StatusOK, notice, `"scalar"`)
 
 		f("/api/v1/label/node/values", http.StatusOK, notice, `["a"]`)
 		f("/plot.svg?metric=rtt&last=1h", http.StatusServiceUnavailable, notice, "&read=stale")

@@ -43,6 +43,28 @@ func TestRemoval_RejectsAnExceptionThatSparesNothing(t *testing.T) {
 			m.expect("PlanRemoval", `"delete":true,"request":{`+request(condition)+`}`, want)
 		}
 
+		// An exception must also work within the other conditions and the nodes, and so must each of its alternatives.
+		m.add(`shop{service="cart",environment="prod"}`, "cart-1", "1m")
+		m.add(`shop{service="pay",env="prod"}`, "pay-1", "1m")
+		m.add(`shop{service="pay",env="staging"}`, "pay-1", "1m")
+		m.add(`shop{service="demo",env="test"}`, "demo-1", "1m")
+		plan := func(conditions, nodes, want string) {
+			t.Helper()
+			m.expect("PlanRemoval", fmt.Sprintf(`"delete":true,"request":{"metric":%q,"nodes":[%q],"last":"1h"}`, "shop{"+conditions+"}", nodes), want)
+		}
+		plan(`service="cart",env!="prod"`, "*", "spares nothing")
+		plan(`env!="prod"`, "cart-*", "spares nothing")
+		plan(`env!~"prod|stagign"`, "*", `\"stagign\"`)
+		plan(`env!="prod"`, "*", `would not spare the label sets with environment=`)
+		plan(`env!~"prod|staging",environment!="prod"`, "*", `"lost"`)
+		plan(`service="demo",env!="prod"`, "*", `"lost"`)
+		plan(`env!="prod"`, "demo-1", `"lost"`)
+
+		// Values that have lost their labels may be those to spare.
+		m.add(`shop{overflow="true"}`, "pay-1", "1m")
+		plan(`env!="prod"`, "pay-1", "have lost their labels")
+		plan(`env!="prod",overflow!="true"`, "pay-1", `"lost"`)
+
 		// Quarantined label sets count, and a command that takes nothing needs no check.
 		m.expect("Quarantine", request(`environment="prod"`), `"values":"1"`)
 		m.expect("Delete", request(`environment!="prod"`), `"values":"2"`)
@@ -71,10 +93,11 @@ func TestRemoval_CoarsensOnlyWithConsent(t *testing.T) {
 		m.expect("Quarantine", ofWeb2("a")+`,"release":true`, `"values":"1"`)
 		m.expect("Delete", ofWeb2("a"), `"values":"1"`)
 
-		// A delete needs no consent if no value suffers. A quarantine would lose its own resolution.
+		// A node that was alone needs no consent. The whole fleet would lose its own resolution in a quarantine.
 		m.add("b", "web-1", "1m")
 		m.add("b", "web-2", "100d")
-		m.expect("Quarantine", ofWeb2("b"), rejected)
+		m.expect("Quarantine", `"metric":"b"`, rejected)
+		m.expect("PlanRemoval", `"request":{`+ofWeb2("b")+`}`, `"lost":[]`)
 		m.expect("Delete", ofWeb2("b"), `"values":"1"`)
 
 		// A label set limits the resolution of the others only while it has values.

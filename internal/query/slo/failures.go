@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -24,6 +25,8 @@ type Failures struct {
 	Answer window.Answer
 	// Failed has the number of failed requests in each result.
 	Failed []uint64
+	// MatchesDefault is set if the labels of the rule show that one of those has failed by the default rule too.
+	MatchesDefault bool
 	// AbsentLabels lists the labels of the rule that no value has. It omits failure.ErrorTypeLabel.
 	AbsentLabels []string
 	// Unjudged counts the requests of the groups, nodes and steps that the answer lacks, because they arrived after it.
@@ -51,7 +54,7 @@ func CountFailures(ctx context.Context, c Cluster, q window.Query, answer window
 		return Failures{}, fmt.Errorf("count the failed requests: %w", err)
 	}
 
-	f := Failures{Answer: answer, Unjudged: r.unjudged}
+	f := Failures{Answer: answer, Unjudged: r.unjudged, MatchesDefault: r.matchesDefault}
 	f.AbsentLabels = slices.DeleteFunc(absent, func(label string) bool { return label == failure.ErrorTypeLabel })
 	f.Answer.Results = nil
 	for i, result := range r.results {
@@ -76,7 +79,8 @@ type recount struct {
 	failed  []uint64
 	series  map[string]resultRange
 
-	unjudged uint64 // the requests of the parts without a result
+	unjudged       uint64 // the requests of the parts without a result
+	matchesDefault bool
 }
 
 // resultRange is the half-open range of the results of one group and node.
@@ -144,7 +148,9 @@ func (r *recount) readGrouped(ctx context.Context, c Cluster, q window.Query, ru
 	absent = rule.Labels()
 	for _, part := range parts.Results {
 		group := slices.DeleteFunc(slices.Clone(part.Labels), func(l window.Label) bool { return !slices.Contains(given, l.Name) })
-		r.add(group, part, rule.MatchGroup(part.Labels))
+		hasFailed := rule.MatchGroup(part.Labels)
+		r.add(group, part, hasFailed)
+		r.matchesDefault = r.matchesDefault || hasFailed && failure.Rule{}.MatchGroup(part.Labels)
 
 		for _, l := range part.Labels {
 			absent = slices.DeleteFunc(absent, func(label string) bool { return label == l.Name && l.Value != "" })
@@ -207,7 +213,9 @@ func hasValues(ctx context.Context, c Cluster, q window.Query, condition string)
 
 // CheckedLabels returns the labels that FindFailedConditions and FindOverflow look for. A caller that does not know the
 // stored label names can pass these, at the cost of a query for each.
-func CheckedLabels() []string { return slices.Concat(failure.Rule{}.Labels(), overflowLabels) }
+func CheckedLabels() []string {
+	return slices.Concat(failure.Rule{}.Labels(), translate.OverflowLabels)
+}
 
 // FindFailedConditions returns the conditions of the default rule that any value in an answer to q meets. stored has the
 // label names of the metric's name.

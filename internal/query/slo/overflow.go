@@ -10,10 +10,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// overflowLabels replace the labels of a value when its sender has too many label sets. The Go client sets the first to
-// "true", and OpenTelemetry's SDKs the second.
-var overflowLabels = []string{"overflow", "otel_metric_overflow"}
-
 // FindOverflow returns the values that have lost their labels and may belong in an answer to q, with one result for
 // each marker and step. stored has the label names of the metric's name.
 func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.Answer, stored []string) (lost []window.Result, _ error) {
@@ -45,7 +41,7 @@ func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.
 		}
 	}
 
-	for _, label := range overflowLabels {
+	for _, label := range translate.OverflowLabels {
 		if !failure.HasLabel(stored, label) {
 			continue
 		}

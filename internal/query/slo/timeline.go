@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/query/widening"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -68,12 +67,6 @@ func (s shiftedSteps) at(t int64) window.Span {
 
 // At returns the whole step that contains a time.
 func (t *Timeline) At(unix int64) window.Span { return t.steps.at(unix) }
-
-// JoinsSteps reports whether the span of a result is much longer than a step, because its buckets are.
-func (t *Timeline) JoinsSteps(span window.Span) bool {
-	// Months differ in length, and the edges of an old one may lie in its neighbours.
-	return widening.ExceedsTolerance(t.At(span.From+span.Seconds()/2), span)
-}
 
 // StepsOf returns the timeline of the steps of q, given its answer at the time now.
 func StepsOf(q window.Query, answer window.Answer, now time.Time) (*Timeline, error) {

@@ -136,7 +136,7 @@ func IsStepWarning(text string) bool { return IsWarning(text) && strings.Contain
 // IsMoveWarning is IsWarning for a period that follows UTC days, and so lacks a part of the requested time.
 func IsMoveWarning(text string) bool { return IsWarning(text) && strings.Contains(text, moveVerb) }
 
-// ExceedsTolerance reports whether a span is too wide to stand for one that it covers.
+// ExceedsTolerance reports whether a span has too much other time to stand for the requested one.
 func ExceedsTolerance(asked, covered window.Span) bool {
-	return (covered.Seconds()-asked.Seconds())*toleranceDivisor > asked.Seconds()
+	return (covered.Seconds()-covered.Intersect(asked).Seconds())*toleranceDivisor > asked.Seconds()
 }

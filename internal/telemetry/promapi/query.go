@@ -100,15 +100,18 @@ func (p *apiRequest) evalKnownTimes(expression string, at promql.Instants) (*pro
 		return p.evalExpression(expression, at, prometheus)
 	}
 
-	isKnown := p.staleness.Cause == "" || at.To <= p.staleness.CompleteUntilMs
+	// An offset or an @ moves the time that a step reads.
+	excessMs := func(at promql.Instants) int64 { return promql.LatestRead(expression, at) - p.staleness.CompleteUntilMs }
+
+	isKnown := p.staleness.Cause == "" || excessMs(at) <= 0
 	if isKnown || p.upstream != nil {
 		if r, err := eval(at); isKnown || err != nil || !r.NeedsLocalData {
 			return r, at, err
 		}
 	}
 
-	at.To = p.staleness.CompleteUntilMs
-	if at.Len() == 0 {
+	at.To -= excessMs(at)
+	if at.Len() == 0 || excessMs(at) > 0 {
 		return nil, at, connect.NewError(connect.CodeUnavailable, errors.New("the values of this time are unknown: "+p.staleness.Cause))
 	}
 	r, err := eval(at)

@@ -121,6 +121,8 @@ type labelUsage struct {
 	// isGroupedByUnit is true for each selector that is inside an expression with the clause "by
 	// (unit)" or "on (unit)".
 	isGroupedByUnit map[*parser.VectorSelector]bool
+	// unitMerges counts the aggregations around each selector that combine numbers, and do not group by unit.
+	unitMerges map[*parser.VectorSelector]int
 }
 
 // collectLabelUsage finds the label names that an expression groups by, joins on or relabels. The
@@ -129,6 +131,7 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 	usage := labelUsage{
 		allLabelNames: make(map[string]bool), groupingLabelNames: make(map[string]bool),
 		aliasesUsedInSelectors: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool),
+		unitMerges: make(map[*parser.VectorSelector]int),
 	}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		names, _ := groupingOrSourceLabels(node)
@@ -146,10 +149,30 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 				names, kept := groupingOrSourceLabels(outer)
 				return kept && slices.Contains(names, unitLabel)
 			})
+			for _, outer := range path {
+				if n, ok := outer.(*parser.AggregateExpr); ok && n.Op != parser.COUNT && n.Op != parser.GROUP && !groupsByUnit(n.Without, n.Grouping) {
+					usage.unitMerges[selector]++
+				}
+			}
 		}
 		return nil
 	})
 	return usage
+}
+
+func groupsByUnit(isWithoutClause bool, labelNames []string) bool {
+	return !isWithoutClause && slices.Contains(labelNames, unitLabel)
+}
+
+// isMergedByEngine reports whether an aggregation outside r combines its series, whatever their units.
+func (v *evaluation) isMergedByEngine(r *sketchQuery) bool {
+	own := 0
+	for _, o := range r.labelOperations {
+		if o.relabeling == nil && !groupsByUnit(o.isWithoutClause, o.labelNames) {
+			own++
+		}
+	}
+	return v.labelUsage.unitMerges[r.selector] > own
 }
 
 // groupingOrSourceLabels returns the label names that an aggregation, a binary operator or a

@@ -91,6 +91,18 @@ func TestEval_Units(t *testing.T) {
 			t.Errorf("%s fails with %v, want the different units", expression, err)
 		}
 	}
+
+	// Each service may have a unit of its own, unless their results are merged.
+	apart := storeOf(t, `lat{__res_unit="s",job="a"}`, `lat{__res_unit="ms",job="b"}`)
+	const ofJobs = `histogram_quantile(0.5, sum by (job) (rate(lat[1m])))`
+	for expression, isRejected := range map[string]bool{
+		ofJobs: false, "count(" + ofJobs + ")": false, `max by (unit) (histogram_quantile(0.5, rate(lat[1m])))`: false,
+		"max(" + ofJobs + ")": true, `sum(rate(lat_sum[1m]) > 1)`: true,
+	} {
+		if _, err := apart.eval(expression, instant(600)); strings.Contains(fmt.Sprint(err), "different units") != isRejected {
+			t.Errorf("%s fails with %v, want it rejected for its units: %t", expression, err, isRejected)
+		}
+	}
 	f(`increase(lat_sum{unit=~"ms|"}[1m]) > bool 0`, "", `{instance="n"} 1`)
 }
 

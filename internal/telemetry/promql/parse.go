@@ -3,7 +3,9 @@ package promql
 import (
 	"regexp/syntax"
 	"strings"
+	"time"
 
+	prom "github.com/prometheus/prometheus/promql"
 	"github.com/prometheus/prometheus/promql/parser"
 	"github.com/prometheus/prometheus/util/strutil"
 
@@ -118,6 +120,26 @@ func Format(expression string) (string, error) {
 		return "", invalidQueryError("%v", err)
 	}
 	return e.Pretty(0), nil
+}
+
+// LatestRead returns the latest time, in Unix milliseconds, at which an expression reads a series. It is 0 without
+// selectors, and the last instant for an expression that only an upstream may understand.
+func LatestRead(expression string, at Instants) int64 {
+	if checkExpressionSize(expression) != nil {
+		return at.To
+	}
+
+	start, end, step := time.UnixMilli(at.From), time.UnixMilli(at.To), time.Duration(at.Step)*time.Millisecond
+	root, err := promParser.ParseExpr(expression)
+	if err == nil {
+		root, err = prom.PreprocessExpr(root, start, end, step)
+	}
+	if err != nil {
+		return at.To
+	}
+
+	_, latest := prom.FindMinMaxTime(&parser.EvalStmt{Expr: root, Start: start, End: end, Interval: step})
+	return latest
 }
 
 // dropDurationExprs makes a preprocessed expression print its resolved durations. Parts of it are printed and

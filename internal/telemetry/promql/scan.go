@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/prometheus/model/labels"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/base/textmatch"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
@@ -37,6 +38,7 @@ type scan struct {
 	requested    []window.Span
 	numReaders   int  // that have not finished
 	needsLiveSet bool // a reader has results for series without values
+	needsOneUnit bool // the series of a reader are merged afterwards
 
 	// The other fields are set by fetch.
 	windows      []windowWithStoredSpans
@@ -95,6 +97,7 @@ func (v *evaluation) joinScan(r *sketchQuery, needs scanNeeds) (s *scan, firstCo
 	s.extremes, s.needsLiveSet = s.extremes || needs.extremes, s.needsLiveSet || !r.dropsEmptyGroups
 	s.needsFullyCoveredBuckets = s.needsFullyCoveredBuckets || needs.needsFullyCoveredBuckets
 	s.pointsChargedPerValue += max(1, needs.pointsChargedPerValue)
+	s.needsOneUnit = s.needsOneUnit || v.isMergedByEngine(r)
 	s.numReaders++
 	return s, func() int {
 		switch {
@@ -134,6 +137,7 @@ func (s *scan) fetch() error {
 		return series, s.hold(addedBytes)
 	}
 	var last evaluate.Series
+	var units []string // of all series
 	r := s.first
 	n := evaluate.Numbers{Bound: r.estimateOrBound, ExcludeEdges: true, Extremes: s.extremes, InnerWindows: s.needsFullyCoveredBuckets}
 	n.OmitOutages = r.estimateOrBound == evaluate.Estimate
@@ -146,6 +150,9 @@ func (s *scan) fetch() error {
 			return errNodesCollide
 		}
 		series.numbers, last = numbers, numbers
+		if !slices.Equal(units, numbers.Units) {
+			units = lists.SortedSet(append(units, numbers.Units...))
+		}
 		points := len(numbers.Windows) * len(s.requested) / max(len(s.requested), len(numbers.Spans)) // without inner windows
 		return countValues(points)
 	}
@@ -170,7 +177,10 @@ func (s *scan) fetch() error {
 		return err
 	}
 	s.completeness = a.Completeness
-	if err := plot.CheckUnitsOf(r.name, q.Labels, a.Units); err != nil && s.readsValues() {
+	if !s.needsOneUnit {
+		units = a.Units
+	}
+	if err := plot.CheckUnitsOf(r.name, q.Labels, units); err != nil && s.readsValues() {
 		return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
 	}
 	s.setWindows(a.Windows, last.Spans)

@@ -103,6 +103,14 @@ func (t *Times) ResolveTimes(now time.Time) error {
 // RequireZones rejects a time without a zone if it would mean something else in the local zone. A command that changes
 // data calls it before ResolveTimes, whose warning would come too late.
 func (t *Times) RequireZones(now time.Time) error {
+	isZoneless := func(given timeText) bool {
+		_, ok := given.readAsUTC(now)
+		return ok
+	}
+	if _, err := localZone(); err != nil && t.zone == nil && slices.ContainsFunc(t.times, isZoneless) {
+		return err
+	}
+
 	if doubt := t.describeZonelessTimes(now); doubt != "" {
 		return Usagef("%s; nothing was changed", doubt)
 	}

@@ -30,3 +30,7 @@ func DescribeLabels(stored []string) string {
 	}
 	return "the labels " + strings.Join(labels, ", ")
 }
+
+// OverflowLabels replace the labels of a value when its sender has too many label sets. The Go client sets the first to
+// "true", and OpenTelemetry's SDKs the second.
+var OverflowLabels = []string{"overflow", "otel_metric_overflow"}
