@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"image"
+	"image/png"
 	"os"
 	"path/filepath"
 	"slices"
@@ -245,7 +247,7 @@ func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, noteSuf
 	}
 
 	// A picture that is drawn again and again keeps the readers that its owner has given it.
-	file := fileops.Output{Path: p.Save, Kind: "a picture of dmt", IsKind: isPicture, InPlace: true}
+	file := fileops.Output{Path: p.Save, Kind: "a picture of dmt", IsKind: p.isPicture, InPlace: true}
 	if err := file.WriteBytes(picture); err != nil {
 		return cli.Failure{Err: err}
 	}
@@ -253,7 +255,28 @@ func (p *Picture) Draw(s cli.Streams, d Drawing, o plot.TerminalOptions, noteSuf
 	return nil
 }
 
-// isPicture recognises the SVG of a plot, and any PNG.
-func isPicture(head []byte) bool {
-	return bytes.HasPrefix(head, []byte("\x89PNG")) || bytes.Contains(head, []byte(`class="dmt-plot"`))
+// isPicture reports whether the --save file, which begins with head, is the SVG or PNG of a plot.
+func (p *Picture) isPicture(head []byte) bool {
+	// Cameras and editors put further chunks before the pixels. raster.PNG writes none, and uses 8-bit RGB.
+	isBare := len(head) > 41 && string(head[24:26]) == "\x08\x02" && string(head[37:41]) == "IDAT"
+	if !isBare {
+		return bytes.Contains(head, []byte(`class="dmt-plot"`))
+	}
+
+	file, err := os.Open(p.Save)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = file.Close() }() // the file was only read
+
+	decoded, err := png.Decode(file)
+	picture, ok := decoded.(*image.RGBA)
+	if err != nil || !ok {
+		return false
+	}
+
+	// A plot has a white margin at the top, and its title and labels have two particular greys.
+	const white, titleGrey, labelGrey = "\xff", "\x1f\x23\x28\xff", "\x59\x63\x6e\xff"
+	hasMargin := len(bytes.TrimLeft(picture.Pix[:picture.Stride], white)) == 0
+	return hasMargin && bytes.Contains(picture.Pix, []byte(titleGrey)) && bytes.Contains(picture.Pix, []byte(labelGrey))
 }

@@ -1,11 +1,19 @@
 package querycmd
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
+	"image"
+	"image/png"
+	"io"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -42,6 +50,36 @@ func TestPicture_AutoStepAlwaysFits(t *testing.T) {
 			if points := plot.Steps(q.Span, window.Width(q.Step/time.Second)); (a.checkFits(q) == nil) != (points <= width-plot.Margin) {
 				t.Errorf("%d columns, %d points: %v", width, points, a.checkFits(q))
 			}
+		}
+	}
+}
+
+// chart is a Drawing with a title and a label.
+type chart struct{ Drawing }
+
+func (chart) SVG(plot.SVGOptions) []byte {
+	return []byte(`<svg width="100" height="60"><rect width="100" height="60" fill="#ffffff"/>` +
+		`<text x="5" y="20" fill="#1f2328">Title</text><text x="5" y="50" fill="#59636e">Label</text></svg>`)
+}
+
+func TestPicture_ReplacesOnlyItsOwnPNG(t *testing.T) {
+	p := &Picture{Save: filepath.Join(t.TempDir(), "x.png")}
+	draw := func() error { return p.Draw(cli.Streams{Err: io.Discard}, chart{}, plot.TerminalOptions{}, "") }
+	if err := errors.Join(draw(), draw()); err != nil {
+		t.Fatalf("drawing twice: %v", err)
+	}
+
+	for _, colour := range []byte{0xff, 0x80} {
+		photo := image.NewRGBA(image.Rect(0, 0, 20, 20))
+		for i := range photo.Pix {
+			photo.Pix[i] = colour
+		}
+		var encoded bytes.Buffer
+		if err := errors.Join(png.Encode(&encoded, photo), os.WriteFile(p.Save, encoded.Bytes(), 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		if err := draw(); err == nil {
+			t.Errorf("Draw replaces a PNG of the colour %x, want an error", colour)
 		}
 	}
 }
