@@ -108,17 +108,30 @@ type countWatcher struct {
 	candidates []countCandidate // of the current header
 	unused     string           // name or number of a column below an earlier header that looks like counts
 
-	hasAverages bool
-	lastUnix    int64
-	lastNode    string
-	sharesTime  bool // two consecutive rows have had the same time and node, as those of a histogram do
+	hasAverages  bool
+	hasOnlyDates bool
+
+	lastValueByGroup map[rowGroup]float64
+	sharesTime       bool // two rows have been in the same group, as those of a histogram are
+	isUnsorted       bool // the values of a group have not ascended
 }
+
+// rowGroup identifies the rows that would form one histogram.
+type rowGroup struct {
+	unix         int64
+	metric, node string
+}
+
+// maxWatchedGroups bounds the memory of a countWatcher. With fewer, it would miss more histograms that are sorted by
+// their values first.
+const maxWatchedGroups = 100_000
 
 // countCandidate is a column that is named like a count, and has no role.
 type countCandidate struct {
-	index   int
-	flag    string // name or number
-	isLoose bool   // see looseCountNames
+	index     int
+	flag      string // name or number
+	isLoose   bool   // see looseCountNames
+	mayBeMass bool   // the name is "weight"
 
 	rows        int
 	last        float64
@@ -132,6 +145,7 @@ func (w *countWatcher) findCandidates(f *fileFormat, labels []labelColumn) {
 	w.unused = w.unusedColumn()
 	w.candidates = nil
 	w.hasAverages = f.hasAverages()
+	w.hasOnlyDates = f.sampleHasOnlyDates
 	if f.options.CountColumn != "" {
 		return
 	}
@@ -141,6 +155,7 @@ func (w *countWatcher) findCandidates(f *fileFormat, labels []labelColumn) {
 		if slices.Contains(countNames, name) && !f.hasRole(i, labels) {
 			w.candidates = append(w.candidates, countCandidate{
 				index: i, flag: columnNameOrNumber(f.columnNames, i), isLoose: slices.Contains(looseCountNames, name), isIndex: true,
+				mayBeMass: name == "weight",
 			})
 		}
 	}
@@ -153,8 +168,16 @@ func (w *countWatcher) addRow(row *Row, cells []string) {
 	if len(w.candidates) == 0 {
 		return
 	}
-	w.sharesTime = w.sharesTime || row.Unix == w.lastUnix && row.Node == w.lastNode
-	w.lastUnix, w.lastNode = row.Unix, row.Node
+
+	if w.lastValueByGroup == nil || len(w.lastValueByGroup) == maxWatchedGroups {
+		w.lastValueByGroup = make(map[rowGroup]float64)
+	}
+	group, value := rowGroup{row.Unix, row.Metric, row.Node}, row.Value.Float64()
+	if last, ok := w.lastValueByGroup[group]; ok {
+		w.sharesTime = true
+		w.isUnsorted = w.isUnsorted || value <= last
+	}
+	w.lastValueByGroup[group] = value
 
 	for i := range w.candidates {
 		c := &w.candidates[i]
@@ -178,7 +201,10 @@ func (w *countWatcher) addRow(row *Row, cells []string) {
 // unusedColumn returns the name or number of a column that looks like counts, or "".
 func (w *countWatcher) unusedColumn() string {
 	for _, c := range w.candidates {
-		isOtherMeasurement := c.isLoose && (c.hasFraction || c.isIndex && c.rows > 2 || !w.sharesTime && !w.hasAverages)
+		// Any two orders of a day share their date, and each has a weight.
+		isOrderList := c.mayBeMass && w.hasOnlyDates && w.isUnsorted
+		isHistogram := w.sharesTime && !isOrderList
+		isOtherMeasurement := c.isLoose && (c.hasFraction || c.isIndex && c.rows > 2 || !isHistogram && !w.hasAverages)
 		if c.hasWeight && !isOtherMeasurement {
 			return c.flag
 		}

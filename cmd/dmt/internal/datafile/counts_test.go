@@ -109,8 +109,17 @@ func TestRead_RefusesAnUnusedCountColumn(t *testing.T) {
 	f(text+"time,node,value\n1795428000,a,12\n", Options{}, "count")
 	f(csvTable("time,node,value,n", "a,1,1.000", "a,2,1.000"), Options{}, "n")
 
+	// A histogram may be in any order.
+	f("time,node,value,requests\n1795428000,a,10,30\n1795428000,b,10,7\n1795428000,a,50,9\n", Options{}, "requests")
+	f("time,node,value,requests\n1795428000,a,50,30\n1795428060,a,50,7\n1795428000,a,10,9\n", Options{}, "requests")
+	f("date,node,value,requests\n2026-11-23,a,50,30\n2026-11-23,a,10,7\n", Options{}, "requests")
+	f("date,node,value,weight\n2026-11-23,a,10,30\n2026-11-23,a,50,7\n", Options{}, "weight")
+	f("time,node,value,weight\n1795428000,a,50,30\n1795428000,a,10,7\n", Options{}, "weight")
+
 	// Other measurements, and the numbers of the rows.
 	f("time,node,value,requests\n1795428000,a,12,30\n1795428060,a,12,50\n", Options{}, "")
+	f("date,node,value,weight\n2026-11-23,a,50,30\n2026-11-23,a,10,7\n", Options{}, "")
+	f("time,node,url,value,hits\n1795428000,a,x,1,30\n1795428000,a,y,2,7\n", Options{LabelColumns: []string{"url"}, Metric: "m"}, "")
 	f(csvTable("time,node,value,weight", "a,1,72.5", "a,2,80"), Options{}, "")
 	f(csvTable("time,node,value,n", "a,1,1", "a,2,2", "a,2,3"), Options{}, "")
 

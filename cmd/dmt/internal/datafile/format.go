@@ -36,6 +36,8 @@ type fileFormat struct {
 	// format of the file that the rows came from, if this is a file of rejected rows; otherwise nil
 	formatOfOriginalFile *originalFileFormat
 
+	sampleHasOnlyDates bool // all sampled times are midnight
+
 	firstDataLine        int             // 1-based line on which the data begins
 	dataLinesAboveHeader []int           // numbers of the lines before firstDataLine that look like data
 	isNestedKey          map[string]bool // for each JSON key, whether it occurs only inside a nested object

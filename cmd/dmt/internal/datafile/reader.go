@@ -296,7 +296,6 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if row.Node, err = r.parseNode(cells); err != nil {
 		return row, err
 	}
-	r.counts.addRow(&row, cells)
 	if f.unitColumn >= 0 {
 		if unit := normaliseCell(cells[f.unitColumn]); !isMissingValue(unit) && !isUnit(unit) {
 			if err := r.handleUnknownUnit(unit); err != nil {
@@ -307,6 +306,9 @@ func (r *Reader) parseRow() (row Row, err error) {
 	row.Value, err = f.numberParser.parseValue(f.numberText(cells, f.valueColumn), f.unitConversionByColumn[f.valueColumn])
 	if cell := strings.TrimSpace(cells[f.valueColumn]); err != nil && isMissingValue(cell) {
 		err = fmt.Errorf("%w; --where %s leaves such rows out", err, shell.Quote(columnNameOrNumber(f.columnNames, f.valueColumn)+"!="+cell))
+	}
+	if err == nil {
+		r.counts.addRow(&row, cells)
 	}
 	return row, err
 }

@@ -129,7 +129,8 @@ func (g *columnGuesser) checkGuessedClock() error {
 // --time-column confirms the dates.
 func (f *fileFormat) checkLostTimeOfDay(data []sampleRow, labels []labelColumn) {
 	data = rowsBeforeSecondHeader(data, f.columnNames) // later rows may have another order of columns
-	if f.ignoresDoubts() || !f.hasOnlyDates(data) {
+	f.sampleHasOnlyDates = f.hasOnlyDates(data)
+	if f.ignoresDoubts() || !f.sampleHasOnlyDates {
 		return
 	}
 
