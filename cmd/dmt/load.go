@@ -34,7 +34,8 @@ scheduled load of a growing file.
 Loading is idempotent for a week: an interrupted load resumes, and if a file has grown,
 only its new rows are ingested. If other rows repeat stored values or another file of the
 command, or if that cannot be checked, nothing is ingested; --allow-overlap skips this
-check. --again ingests all rows again, so that they count twice.
+check. --again ingests all rows again, so that they count twice. A file whose values
+have all been deleted is loaded once more; if only some have, it is refused.
 
 docs/load.md describes the formats, with examples for k6, JMeter, nginx, psql and
 others.`,

@@ -221,7 +221,8 @@ func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
 	cli.Must(err)
 	cli.Must(clienthook.MarkLoad(t.Context(), marker, parseID("ee12747f95379e453d0468944351097f")))
 
-	wantExit(t, addrs, cli.ExitRefused, []string{"load", name}, "the file has 3 values, and the cluster has 0")
-	wantExit(t, addrs, cli.ExitOK, []string{"add", "exported", "7", "7", "7", "--node", "a", "--at", "1795428000"})
+	wantExit(t, addrs, cli.ExitOK, []string{"add", "exported", "7", "--node", "a", "--at", "1795428000"})
+	wantExit(t, addrs, cli.ExitRefused, []string{"load", name}, "the file has 3 values, and the cluster has 1")
+	wantExit(t, addrs, cli.ExitOK, []string{"add", "exported", "7", "7", "--node", "a", "--at", "1795428000"})
 	wantExit(t, addrs, cli.ExitOK, []string{"load", name}, `"loaded_before":"3"`)
 }

@@ -89,7 +89,7 @@ func TestRead_RejectedRowsKeepTheirCounts(t *testing.T) {
 	}
 	defer f.Close()
 
-	wantRows(t, f.RejectedFileHeader()+"1795428000,a,2,5\n", Options{}, "1795428000 a 2 x5")
+	wantRows(t, f.rejectedFileHeader("")+"1795428000,a,2,5\n", Options{}, "1795428000 a 2 x5")
 }
 
 func TestRead_RefusesAnUnusedCountColumn(t *testing.T) {

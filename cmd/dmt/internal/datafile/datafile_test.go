@@ -319,7 +319,7 @@ func TestRejectedRow_HasTheTextOfTheRow(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if got := f.RejectedFileHeader(); got != "#unit=none\n#read=delimiter=44&node-column=node&time-column=time&value-column=value\ntime,node,value\n" {
+	if got := f.rejectedFileHeader(""); got != "#unit=none\n#read=delimiter=44&node-column=node&time-column=time&value-column=value\ntime,node,value\n" {
 		t.Errorf("Top() = %q", got)
 	}
 	for range 2 { // the file can be read repeatedly

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 // A file of rejected rows begins with two comment lines that record the format of the original
@@ -27,7 +28,8 @@ import (
 //
 // The second line is a URL query, so it has no delimiter or quote that a spreadsheet could change.
 // Most of its keys are flag names; originalFileFormat.decode lists the others. Older releases wrote
-// only the first line.
+// only the first line. The key "source" identifies the original file, and the comment below each row has its line
+// there.
 const (
 	unitNotePrefix = "#unit="
 	readNotePrefix = "#read="
@@ -50,12 +52,12 @@ type originalFileFormat struct {
 	flagValues          url.Values
 }
 
-// RejectedFileHeader returns the first lines for a file of rows rejected from f: comment lines that
+// rejectedFileHeader returns the first lines for a file of rows rejected from f: comment lines that
 // record the format of f, and the header of f, if any.
-func (f *File) RejectedFileHeader() string {
+func (f *File) rejectedFileHeader(source string) string {
 	top := unitNotePrefix + cmp.Or(f.format.numberParser.cellUnit, noUnit) + "\n"
 	if !f.format.hasSketches {
-		top += readNotePrefix + f.format.encodeOriginalFormatComments() + "\n"
+		top += readNotePrefix + f.format.encodeOriginalFormatComments(source) + "\n"
 	}
 	if f.format.headerText != "" {
 		top += f.format.headerText + "\n"
@@ -70,12 +72,12 @@ type RejectedWriter struct {
 	escaper formulaEscaper
 }
 
-// NewRejectedWriter begins the file for the rows rejected from f.
-func (f *File) NewRejectedWriter(out io.Writer) *RejectedWriter {
+// NewRejectedWriter begins the file for the rows rejected from f. RecordedSource of that file returns source.
+func (f *File) NewRejectedWriter(out io.Writer, source string) *RejectedWriter {
 	w := &RejectedWriter{bufio.NewWriter(out), newFormulaEscaper(f.format.delimiter)}
 
 	// The byte order mark declares UTF-8, overriding any --encoding of the original file.
-	w.write("\ufeff" + f.RejectedFileHeader())
+	w.write("\ufeff" + f.rejectedFileHeader(source))
 	return w
 }
 
@@ -101,7 +103,51 @@ func (f *File) HasRejectedRows() bool {
 	return f.format.formatOfOriginalFile != nil || f.format.hasSketches && slices.Contains(f.format.columnNames, "retry")
 }
 
-func (f *fileFormat) encodeOriginalFormatComments() string {
+// RecordedSource returns the source with which a file of rejected rows was written, or "".
+func (f *File) RecordedSource() string {
+	if f.format.formatOfOriginalFile == nil {
+		return ""
+	}
+	return f.format.formatOfOriginalFile.flagValues.Get("source")
+}
+
+// reasonPattern matches the comment below a rejected row, which a spreadsheet may have put in quotes.
+var reasonPattern = lazy.Regexp(`^"?# line (\d{1,9}): `)
+
+// OriginalLines maps the lines of a file of rejected rows to those of its original, as far as the comments remain.
+// The map is empty for other files, and if it would have more than limit entries.
+func (f *File) OriginalLines(limit int) (_ map[int]int, err error) {
+	if f.format.formatOfOriginalFile == nil || f.format.hasSketches {
+		return nil, nil
+	}
+	text, err := f.open(io.Discard)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, text.Close()) }()
+
+	lines := make(map[int]int)
+	in := bufio.NewReader(text)
+	for number, rowLine := 1, 0; len(lines) <= limit; number++ {
+		line, err := in.ReadString('\n')
+		if m := reasonPattern().FindStringSubmatch(line); m != nil && rowLine > 0 {
+			lines[rowLine], _ = strconv.Atoi(m[1]) // cannot fail: the pattern matched digits
+			rowLine = 0
+		} else if m == nil && strings.TrimSpace(line) != "" {
+			rowLine = number
+		}
+
+		if errors.Is(err, io.EOF) && len(lines) <= limit {
+			return lines, nil
+		}
+		if err != nil && !errors.Is(err, io.EOF) {
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
+func (f *fileFormat) encodeOriginalFormatComments(source string) string {
 	o := &f.options
 	v := url.Values{"where": o.Where, "label-column": o.LabelColumns, "log": f.accessLogColumns}
 	set := func(key, value string) {
@@ -109,6 +155,7 @@ func (f *fileFormat) encodeOriginalFormatComments() string {
 			v.Set(key, value)
 		}
 	}
+	set("source", source)
 	set("delimiter", strconv.Itoa(int(f.delimiter)))
 	set("decimal", f.numberParser.decimalMark)
 	set("time-format", f.timeParser.format)

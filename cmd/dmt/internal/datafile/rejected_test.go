@@ -21,7 +21,7 @@ func rejectedFile(t rapid.TB, text string, o Options) string {
 	r := must(f.Rows(io.Discard))
 	defer r.Close()
 	var rejected strings.Builder
-	w := f.NewRejectedWriter(&rejected)
+	w := f.NewRejectedWriter(&rejected, "")
 	for {
 		_, err := r.Read()
 		if refused, ok := errors.AsType[*RejectedRow](err); ok {

@@ -58,8 +58,8 @@ func TestRead_RejectedRowsKeepOriginalUnit(t *testing.T) {
 		}
 		defer file.Close()
 		const reason = "# line 4: value '1200' has no unit  and others are in ms: add the unit\n"
-		wantRows(t, "\ufeff"+file.RejectedFileHeader()+refused+"\n"+reason+corrected+"\n"+reason, Options{Node: "a"},
-			fmt.Sprintf("rejected %d", 1+strings.Count(file.RejectedFileHeader(), "\n")), "1795428000 a 1200")
+		wantRows(t, "\ufeff"+file.rejectedFileHeader("")+refused+"\n"+reason+corrected+"\n"+reason, Options{Node: "a"},
+			fmt.Sprintf("rejected %d", 1+strings.Count(file.rejectedFileHeader(""), "\n")), "1795428000 a 1200")
 	}
 	f("time,node,value\n1795428000,a,950 ms\n1795428000,a,5 ms\n", "1795428000,a,1200", "1795428000,a,1200 ms")
 	f("time,node,value\n1795428000,a,950\n1795428000,a,5\n", "1795428000,a,1.2 s", "1795428000,a,1200")

@@ -39,9 +39,10 @@ func (l *loader) adoptEarlierLoads(ctx context.Context, f *loadFile, plan loadPl
 
 	// An interrupted load can be finished only with its own rows.
 	counted := l.stats.Counted
-	record, err := l.sendPlannedRows(ctx, other, earlier, io.Discard, bar.Above())
+	record, err := l.sendPlannedRows(ctx, other, earlier, func(loadRecord) error { return nil }, io.Discard, bar.Above())
 	l.reportRefusedRows(other, tiers.Base(), say)
 	if err == nil {
+		record.isAdopted = true
 		err = l.markLinesAsSent(ctx, f, earlier.oldLastLine, record)
 	}
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 //	derive(countBitID+i, id)  bit i of the number of rejected values is set
 //	derive(countedID, id)     all bits of that number have been written
 //	derive(reloadedID, id)    all rows were sent once more and accepted, which cancels the rejections
+//	derive(adoptedID, id)     the cluster has another reading of the rows; see adopt.go
 //
 // Invariants:
 //   - The tracked marker is written before the first batch.
@@ -32,6 +33,7 @@ const (
 	countBitID = "rejected bit "
 	countedID  = "counted"
 	reloadedID = "reloaded"
+	adoptedID  = "adopted"
 )
 
 // loadRecord says whether the cluster accepted a range of rows. The zero value means that this is
@@ -39,6 +41,7 @@ const (
 type loadRecord struct {
 	isTracked      bool // every rejection was recorded, so the rows were accepted unless hasRejections is set
 	hasRejections  bool
+	isAdopted      bool
 	rejectedValues uint64 // 0 if the number is unknown
 }
 
@@ -48,6 +51,7 @@ func (r loadRecord) isExact() bool { return r.isTracked && r.hasRejections == (r
 // plus returns the record of two ranges of rows together.
 func (r loadRecord) plus(o loadRecord) loadRecord {
 	sum := loadRecord{isTracked: r.isTracked && o.isTracked, hasRejections: r.hasRejections || o.hasRejections}
+	sum.isAdopted = r.isAdopted || o.isAdopted
 	if r.isExact() && o.isExact() {
 		sum.rejectedValues = r.rejectedValues + o.rejectedValues
 	}
@@ -62,8 +66,9 @@ func deriveCountBitID(bit int, id [16]byte) [16]byte {
 func (l *loader) fetchRecord(ctx context.Context, id [16]byte) (loadRecord, error) {
 	tracked, rejected := deriveProducerID(trackedID, id), deriveProducerID(rejectedID, id)
 	counted, reloaded := deriveProducerID(countedID, id), deriveProducerID(reloadedID, id)
+	adopted := deriveProducerID(adoptedID, id)
 
-	known, err := l.fetchKnownProducerIDs(ctx, [][16]byte{tracked, rejected, counted, reloaded})
+	known, err := l.fetchKnownProducerIDs(ctx, [][16]byte{tracked, rejected, counted, reloaded, adopted})
 	if err != nil {
 		return loadRecord{}, err
 	}
@@ -71,7 +76,7 @@ func (l *loader) fetchRecord(ctx context.Context, id [16]byte) (loadRecord, erro
 		return loadRecord{isTracked: true}, nil
 	}
 
-	r := loadRecord{isTracked: known[tracked], hasRejections: known[rejected]}
+	r := loadRecord{isTracked: known[tracked], hasRejections: known[rejected], isAdopted: known[adopted]}
 	if !known[counted] {
 		return r, nil
 	}
@@ -97,6 +102,9 @@ func writeRecord(ctx context.Context, load *client.Load, id [16]byte, r loadReco
 	var first, last [][16]byte
 	if r.hasRejections {
 		first = append(first, deriveProducerID(rejectedID, id))
+	}
+	if r.isAdopted {
+		first = append(first, deriveProducerID(adoptedID, id))
 	}
 	for i := range 64 {
 		if r.rejectedValues&(1<<i) != 0 {

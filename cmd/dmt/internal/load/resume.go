@@ -128,7 +128,16 @@ type loadPlan struct {
 	lineLoadedWithoutNewline int
 	// the plan sends all rows, even if an earlier load has sent them
 	ignoresEarlierLoads bool
+	// 1-based numbers of the rows after oldRowCount that earlier loads have sent; see corrected.go
+	knownRows map[int]bool
+	// the cluster lacks rows of the earlier loads, which were interrupted or deleted; see deleted.go
+	mayLackRows bool
 }
+
+// isNewRow reports whether no earlier load covers the row with a 1-based number.
+func (p loadPlan) isNewRow(n int) bool { return n > p.oldRowCount && !p.knownRows[n] }
+
+func (p loadPlan) hasEarlierRows() bool { return p.oldRowCount > 0 || len(p.knownRows) > 0 }
 
 // hasRejections reports whether the cluster has rejected values of an earlier load.
 func (p loadPlan) hasRejections() bool {
@@ -140,10 +149,12 @@ type plannedRowRange struct {
 	end         int      // 1-based number of the last row in this range
 	contentID   [16]byte // hash of all rows from the start of the file to the end of this range
 	id          [16]byte
+	isEarlier   bool       // an earlier load has begun to send these rows
 	alreadySent bool       // the cluster has processed all these rows
 	record      loadRecord // outcome of the earlier runs under id
 
 	markerIDsBeforeSend [][16]byte
+	rowMarkerIDs        [][16]byte // markers of corrected rows, to write after the rows
 	// markers to write after the rows, the done marker among them; nil if id alone identifies the load
 	markerIDsAfterSend [][16]byte
 }
@@ -188,14 +199,6 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	plan := planResumedLoad(f, s.earlierLoads)
 	if err := l.fetchRecordsOfPlan(ctx, plan); err != nil {
 		return loadPlan{}, err
-	}
-
-	// Start over if the earlier values were deleted. Rejected values are missing too, but the user
-	// may yet load them from the file in which they were saved.
-	hasGrown := len(s.earlierLoads) > 0 && s.newRows.firstLine > 0
-	if hasGrown && !plan.hasRejections() && l.clusterHasNoValuesInRange(ctx, f) {
-		s.earlierLoads = nil
-		plan = planResumedLoad(f, nil)
 	}
 
 	plan.newRows = f.rows
@@ -363,7 +366,7 @@ func planResumedLoad(f *loadFile, found []earlierLoad) (plan loadPlan) {
 		plan.oldRowCount = e.end
 		plan.oldLastLine = e.lastLine
 		plan.parts = append(plan.parts, plannedRowRange{
-			end: e.end, contentID: e.contentID, id: e.id, alreadySent: e.completed,
+			end: e.end, contentID: e.contentID, id: e.id, isEarlier: true, alreadySent: e.completed,
 			markerIDsBeforeSend: f.resumeHintIDs(e.end), markerIDsAfterSend: [][16]byte{deriveProducerID(doneID, e.contentID)},
 		})
 		if e.lastLineUnterminated {

@@ -38,10 +38,19 @@ func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tier
 	if tiers != nil {
 		oldest = max(tiers.MaxPast(now), l.retentionCutoff)
 	}
+
+	var err error
+	if f.source.originalLines, err = f.OriginalLines(maxMarkedRows); err != nil {
+		return err
+	}
 	form, warnings, err := l.scanFile(ctx, f, oldest)
 	if err != nil {
 		return err
 	}
+	if err := l.readCorrectedRows(ctx, f); err != nil {
+		return err
+	}
+
 	defer func() {
 		for _, text := range warnings {
 			l.printNote("warning: %s: %s", f.name, text)
@@ -81,6 +90,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 	f.earliestTime, f.latestTime = window.MaxTime, window.MinTime
 	f.metricNames = make(map[string]bool)
 	sum, keptNode := newContentHash(l.metric), ""
+	lastLine := 0
 	for ctx.Err() == nil {
 		r, err := rows.Read()
 		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
@@ -88,6 +98,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 			continue
 		case isRefused:
 			l.rejectRow(bar.Above(), f, refused)
+			f.source.addInvalidLine(refused.Line)
 			if l.args.judgeNew && !l.args.loadAgain {
 				f.invalidRows.add(refused.Text, f.rowCount, sum)
 			}
@@ -99,6 +110,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		case err != nil:
 			return "", nil, err
 		}
+		f.source.addValidRow(r, r.Line != lastLine)
+		lastLine = r.Line
 		if err := l.fetchKnownNodes(ctx, r); err != nil {
 			return "", nil, err
 		}
@@ -155,12 +168,17 @@ type rejectsFile struct {
 }
 
 func createRejectsFile(f *loadFile) (*rejectsFile, error) {
+	source, err := chooseSource(f)
+	if err != nil {
+		return nil, err
+	}
+
 	name := f.name + ".rejected.csv"
 	file, err := createFileOfRows(name, f.name)
 	if err != nil {
 		return nil, err
 	}
-	return &rejectsFile{f.NewRejectedWriter(file), name, file}, nil
+	return &rejectsFile{f.NewRejectedWriter(file, source), name, file}, nil
 }
 
 // createFileOfRows creates a file for rows of source. It fails if the name exists, even as a link, because that
@@ -192,9 +210,16 @@ func (l *loader) rejectRow(w io.Writer, f *loadFile, row *datafile.RejectedRow) 
 		f.rejects, f.rejectsErr = createRejectsFile(f)
 	}
 	cli.ReportInvalidLine(w, f.invalidRowCount, "%s: %v", f.name, row)
-	if f.rejects != nil {
-		f.rejects.Add(row)
+	if f.rejects == nil {
+		return
 	}
+
+	// A row that is rejected once more keeps its line in the original.
+	saved := *row
+	if len(f.source.originalLines) > 0 {
+		saved.Line = f.source.originalLines[row.Line]
+	}
+	f.rejects.Add(&saved)
 }
 
 // finishRejectsFile closes the rejects file of f and prints how to load the corrected rows.

@@ -1,0 +1,206 @@
+package load
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/client"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// The IDs of a load outlive a delete of its values. So a load looks for the rows that it is about to skip. If the
+// cluster has none of them, the whole file is loaded once more. If it has only some, the file is refused, because a
+// sketch cannot tell which rows those are.
+
+const (
+	// reloadID derives the producer IDs for a file whose own ID is used up. They are numbered, so that such a load can
+	// be resumed.
+	reloadID = "reload "
+
+	// maxReloads is the number of those IDs. Further loads of the same rows in a week cannot be resumed.
+	maxReloads = 16
+)
+
+// census says how many of the values that earlier loads have sent are stored. It leaves out expired rows.
+type census struct{ sent, stored uint64 }
+
+// planForDeletedRows changes the plan of a file if the cluster lacks rows of the earlier loads.
+func (l *loader) planForDeletedRows(ctx context.Context, f *loadFile, tiers window.Tiers) error {
+	// Rejected values are missing too, but the user may yet load them from the file in which they were saved.
+	plan := f.plan
+	if !plan.hasEarlierRows() || plan.hasRejections() {
+		return nil
+	}
+
+	c, err := l.takeCensus(ctx, f, tiers)
+	if c.stored > 0 && l.clusterHasNoValuesInRange(ctx, f) {
+		c.stored = 0 // the values belong to other label sets
+	}
+	switch {
+	case err == nil && c.stored == c.sent:
+		return nil
+	case err != nil && !l.args.allowOverlap:
+		return explainFailedComparison(err)
+	case err != nil && !l.clusterHasNoValuesInRange(ctx, f):
+		return ctx.Err() // --allow-overlap does without the census
+	}
+
+	last, next, err := l.findReloadIDs(ctx, f)
+	switch {
+	case err != nil:
+		return err
+	case c.stored == 0:
+		f.plan = planReload(f, next)
+	case last != [16]byte{}:
+		// That load may have been interrupted.
+		f.plan = planFullLoad(f, last)
+		f.plan.oldRowCount = f.rowCount
+		f.plan.parts[0].isEarlier = true
+		f.plan.mayLackRows = true
+	default:
+		f.plan.mayLackRows = true
+		return nil
+	}
+	return l.fetchRecordsOfPlan(ctx, f.plan)
+}
+
+// findReloadIDs returns the last of the file's reload IDs that has been used, or zero, and an unused one.
+func (l *loader) findReloadIDs(ctx context.Context, f *loadFile) (last, next [16]byte, _ error) {
+	ids := make([][16]byte, maxReloads)
+	for i := range ids {
+		ids[i] = deriveProducerID(fmt.Sprint(reloadID, i), f.contentID)
+	}
+	known, err := l.fetchKnownProducerIDs(ctx, ids)
+	if err != nil {
+		return last, next, err
+	}
+
+	_, _ = rand.Read(next[:]) // crypto/rand.Read never fails
+	for _, id := range slices.Backward(ids) {
+		if known[id] {
+			return id, next, nil
+		}
+		next = id
+	}
+	return last, next, nil
+}
+
+// planReload returns a plan that sends all rows of a file, although its present plan has earlier loads.
+func planReload(f *loadFile, id [16]byte) loadPlan {
+	plan := planFullLoad(f, id)
+	if f.plan.oldRowCount < f.rowCount && len(f.plan.knownRows) == 0 {
+		plan = planResumedLoad(f, nil) // the file has grown, so its own ID is unused
+	}
+	plan.newRows = f.rows
+
+	// To finish an earlier load would repeat rows of this one, so those are marked as done.
+	part := &plan.parts[0]
+	for _, old := range f.plan.parts {
+		if old.isEarlier {
+			done := deriveProducerID(doneID, old.contentID)
+			part.markerIDsBeforeSend = append(part.markerIDsBeforeSend, deriveProducerID(trackedID, done), done)
+		}
+	}
+	return plan
+}
+
+// refuseMissingRows returns an error if the cluster lacks rows of the earlier loads, all of which must be finished.
+func (l *loader) refuseMissingRows(ctx context.Context, f *loadFile, tiers window.Tiers, say func(string, ...any)) error {
+	c, err := l.takeCensus(ctx, f, tiers)
+	if err != nil || c.stored == c.sent {
+		return err
+	}
+
+	text := fmt.Sprintf("the cluster lacks at least %s of the %s that were loaded before, as after a delete",
+		cli.WithThousands(c.sent-c.stored), cli.Count(c.sent, "value"))
+	if l.args.judgeNew {
+		say("%s: %s", f.name, text)
+		return nil
+	}
+	return missingRowsError{cli.Failuref("%s, and a load cannot send only those. To store the whole file, remove its other "+
+		"values with dmt delete, and load it with --again. To load only its new rows, add --judge-new-rows", text)}
+}
+
+// missingRowsError is a refusal that a repeated command would meet again.
+type missingRowsError struct{ error }
+
+func (e missingRowsError) Unwrap() error { return e.error }
+
+// takeCensus looks for the rows of earlier loads. Values from other sources can hide a shortfall.
+func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers) (c census, _ error) {
+	isKept, err := l.fetchRetentionFilter(ctx, tiers)
+	if err != nil {
+		return c, err
+	}
+	eachEarlierRow := func(visit func(*datafile.Row)) error {
+		return l.eachRow(ctx, f, func(r *datafile.Row, isNew bool) {
+			if !isNew && r.Line != f.plan.lineLoadedWithoutNewline && isKept(r) {
+				visit(r)
+			}
+		})
+	}
+
+	spans := make(spanByNode)
+	err = eachEarlierRow(func(r *datafile.Row) {
+		spans.extend(keyOf(r), spanOf(r))
+		c.sent += r.ValueCount()
+	})
+	if err != nil {
+		return c, err
+	}
+	stored, err := l.fetchStoredTimes(ctx, spans)
+	if err != nil || len(stored) == 0 {
+		return c, err
+	}
+
+	err = eachEarlierRow(func(r *datafile.Row) {
+		if _, ok := stored[keyOf(r)]; ok {
+			c.stored += r.ValueCount()
+		}
+	})
+	return c, err
+}
+
+// fetchRetentionFilter returns a function that reports whether the cluster should still have a row.
+func (l *loader) fetchRetentionFilter(ctx context.Context, tiers window.Tiers) (func(*datafile.Row) bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+	defer cancel()
+
+	// A gateway has no rules, and a token for loading may lack read permission.
+	rules, err := l.client.RetentionRules(ctx, nil)
+	if err != nil && !cli.IsDenied(err) && !errors.As(err, new(*client.RefusedError)) {
+		return nil, err
+	}
+
+	// A bucket can expire during the load, and the clocks may differ.
+	now := time.Now().Add(window.MaxFuture).Unix()
+	cutoffByName := make(map[string]int64)
+	return func(r *datafile.Row) bool {
+		name := keyOf(r).name
+		cutoff, ok := cutoffByName[name]
+		if !ok {
+			cutoff = max(tiers.MaxPast(now), l.retentionCutoff, cutoffOfRules(rules.Rules, l.nameOf(keyOf(r)), now))
+			cutoffByName[name] = cutoff
+		}
+		return r.Unix >= cutoff
+	}, nil
+}
+
+// cutoffOfRules returns a time from which no matching rule has removed values of a name.
+func cutoffOfRules(rules []client.RetentionRule, name string, now int64) int64 {
+	cutoff := window.MinTime
+	for _, rule := range rules {
+		age, err := window.ParseDuration(rule.MaxAge) // fails for "forever"
+		if matches, _ := path.Match(rule.Pattern, name); matches && err == nil {
+			cutoff = max(cutoff, now-int64(age/time.Second))
+		}
+	}
+	return cutoff
+}
