@@ -1,9 +1,18 @@
 package main
 
 import (
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"slices"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 )
 
 func TestLoad_StoresADeletedFileOnceMore(t *testing.T) {
@@ -20,6 +29,45 @@ func TestLoad_StoresADeletedFileOnceMore(t *testing.T) {
 		o.run("delete", "m", "--node", "a", "--yes")
 		o.load("m", len(rows), "", o.file(rows))
 		o.load("m", 0, "", o.file(rows))
+	}
+}
+
+func TestLoad_ResumesTheLoadOfADeletedFile(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := overlapTest{t: t, addr: addr}
+
+	// The proxy fails once the first batch of values is stored.
+	var isBroken atomic.Bool
+	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == dmtv1connect.TrackerIngestProcedure && r.ContentLength > 1000 && isBroken.Swap(true) {
+			http.Error(w, "broken", http.StatusBadRequest)
+			return
+		}
+		forward.ServeHTTP(w, r)
+	}))
+	defer proxy.Close()
+
+	rows := slices.Repeat(randomRows("a", time.Hour, 1), 50)
+	file := o.file(rows)
+	o.load("m", len(rows), "", file)
+
+	for _, flag := range []string{"--again=false", "--again"} {
+		o.run("delete", "m", "--yes")
+		isBroken.Store(false)
+		if code, _, _ := runAt(t, proxy.URL, cli.Streams{}, "load", file, "--metric", "m", "--timeout", "1s"); code == cli.ExitOK {
+			t.Fatal("the load through the proxy succeeds")
+		}
+
+		if flag == "--again" {
+			o.run("delete", "m", "--yes")
+		}
+		o.run("load", file, "--metric", "m", flag)
+		o.load("m", 0, "", file)
+		if out := o.run("query", "m", "-o", "csv"); !strings.Contains(out, ",30000,") {
+			t.Errorf("after a load with %s, the cluster has %s, want 30000 values", flag, out)
+		}
 	}
 }
 

@@ -24,6 +24,9 @@ const (
 	// be resumed.
 	reloadID = "reload "
 
+	// abandonedID derives a marker from such an ID: the load must not be resumed.
+	abandonedID = "abandoned"
+
 	// maxReloads is the number of those IDs. Further loads of the same rows in a week cannot be resumed.
 	maxReloads = 16
 )
@@ -52,30 +55,24 @@ func (l *loader) planForDeletedRows(ctx context.Context, f *loadFile, tiers wind
 		return ctx.Err() // --allow-overlap does without the census
 	}
 
-	last, next, err := l.findReloadIDs(ctx, f)
-	switch {
-	case err != nil:
-		return err
-	case c.stored == 0:
-		f.plan = planReload(f, next)
-	case last != [16]byte{}:
-		// That load may have been interrupted.
-		f.plan = planFullLoad(f, last)
-		f.plan.oldRowCount = f.rowCount
-		f.plan.parts[0].isEarlier = true
-		f.plan.mayLackRows = true
-	default:
+	if c.stored > 0 {
 		f.plan.mayLackRows = true
 		return nil
 	}
+
+	_, next, err := l.findReloadIDs(ctx, f.contentID)
+	if err != nil {
+		return err
+	}
+	f.plan = planReload(f, next)
 	return l.fetchRecordsOfPlan(ctx, f.plan)
 }
 
-// findReloadIDs returns the last of the file's reload IDs that has been used, or zero, and an unused one.
-func (l *loader) findReloadIDs(ctx context.Context, f *loadFile) (last, next [16]byte, _ error) {
+// findReloadIDs returns the last reload ID of some rows that has been used, or zero, and an unused one.
+func (l *loader) findReloadIDs(ctx context.Context, content [16]byte) (last, next [16]byte, _ error) {
 	ids := make([][16]byte, maxReloads)
 	for i := range ids {
-		ids[i] = deriveProducerID(fmt.Sprint(reloadID, i), f.contentID)
+		ids[i] = deriveProducerID(fmt.Sprint(reloadID, i), content)
 	}
 	known, err := l.fetchKnownProducerIDs(ctx, ids)
 	if err != nil {
@@ -92,6 +89,33 @@ func (l *loader) findReloadIDs(ctx context.Context, f *loadFile) (last, next [16
 	return last, next, nil
 }
 
+// resumeReload lets the first part of a plan finish the last reload of its rows, whose done marker precedes them.
+func (l *loader) resumeReload(ctx context.Context, part *plannedRowRange) error {
+	if !part.alreadySent {
+		return nil
+	}
+	last, _, err := l.findReloadIDs(ctx, part.contentID)
+	if err != nil || isZeroID(last) {
+		return err
+	}
+
+	known, err := l.fetchKnownProducerIDs(ctx, [][16]byte{deriveProducerID(abandonedID, last)})
+	if err == nil && len(known) == 0 {
+		part.id = last
+		part.alreadySent = false
+	}
+	return err
+}
+
+// abandonReload keeps later loads from finishing a reload of the rows that --again is about to send.
+func (l *loader) abandonReload(ctx context.Context, part *plannedRowRange) error {
+	last, _, err := l.findReloadIDs(ctx, part.contentID)
+	if err == nil && !isZeroID(last) {
+		part.markerIDsBeforeSend = append(part.markerIDsBeforeSend, deriveProducerID(abandonedID, last))
+	}
+	return err
+}
+
 // planReload returns a plan that sends all rows of a file, although its present plan has earlier loads.
 func planReload(f *loadFile, id [16]byte) loadPlan {
 	plan := planFullLoad(f, id)
@@ -100,12 +124,14 @@ func planReload(f *loadFile, id [16]byte) loadPlan {
 	}
 	plan.newRows = f.rows
 
-	// To finish an earlier load would repeat rows of this one, so those are marked as done.
+	// To finish an earlier load would repeat rows of this one, so those are marked as done. A later load finds a
+	// reload ID by the done marker of its rows.
 	part := &plan.parts[0]
 	for _, old := range f.plan.parts {
-		if old.isEarlier {
+		if old.isEarlier || part.id == id && old.end == f.rowCount {
 			done := deriveProducerID(doneID, old.contentID)
-			part.markerIDsBeforeSend = append(part.markerIDsBeforeSend, deriveProducerID(trackedID, done), done)
+			part.markerIDsBeforeSend = slices.Concat(part.markerIDsBeforeSend, f.resumeHintIDs(old.end),
+				[][16]byte{deriveProducerID(trackedID, done), done})
 		}
 	}
 	return plan

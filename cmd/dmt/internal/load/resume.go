@@ -197,6 +197,9 @@ func (l *loader) planLoad(ctx context.Context, f *loadFile) (loadPlan, error) {
 	}
 
 	plan := planResumedLoad(f, s.earlierLoads)
+	if err := l.resumeReload(ctx, &plan.parts[0]); err != nil {
+		return loadPlan{}, err
+	}
 	if err := l.fetchRecordsOfPlan(ctx, plan); err != nil {
 		return loadPlan{}, err
 	}
