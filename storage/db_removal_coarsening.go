@@ -86,27 +86,43 @@ func (f *coarseningFinder) findTakenSpan(ctx context.Context, db *DB, within win
 	return within.Intersect(window.Span{From: first.Span.From, To: last.Span.To}), nil
 }
 
-// coarsensValues reports whether any values still need the buckets that are finer than a tier in the taken span. It
-// examines all label sets of the name, because a query of several reads the coarsest buckets of any.
+// coarsensValues reports whether other values still need the buckets that are finer than a tier in the taken span.
 func (f *coarseningFinder) coarsensValues(ctx context.Context, db *DB, taken window.Span, tier int) (bool, error) {
 	if taken.Empty() {
 		return false, nil
 	}
-	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(f.selector.Name()+"{*}")), false)
+	visible, err := f.examine(ctx, db, taken, tier, false)
+	if err != nil || !f.isRelease {
+		// A quarantine of the whole fleet needs its own fine buckets again at the release, while selected nodes keep all
+		// the buckets that they have.
+		return visible.coarsensMetric && (visible.hasOtherValues || f.isQuarantine && f.nodes.All()), err
+	}
+
+	// If the quarantined values are coarse already, their quarantine has caused the loss.
+	quarantined, err := f.examine(ctx, db, taken, tier, true)
+	return quarantined.coarsensMetric && visible.hasOtherValues, err
+}
+
+// fineValues describes the values of a name that have fine buckets in a span.
+type fineValues struct {
+	coarsensMetric bool // the command takes some from a metric that keeps values, or regains them
+	hasOtherValues bool
+}
+
+// examine reads the visible or the quarantined metrics. It covers all label sets of the name, because a query of
+// several reads the coarsest buckets of any.
+func (f *coarseningFinder) examine(ctx context.Context, db *DB, taken window.Span, tier int, quarantined bool) (found fineValues, _ error) {
+	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(f.selector.Name()+"{*}")), quarantined)
 	if errors.Is(err, window.ErrUnknownMetric) {
-		return false, nil
+		return found, nil
 	}
 	if err != nil {
-		return false, err
+		return found, err
 	}
 	defer v.close()
 
-	// A release changes metrics whose values are hidden. A quarantine of the whole fleet needs its own fine buckets
-	// again at the release, while selected nodes keep all the buckets that they have.
-	coarsensMetric, hasOtherValues := f.isRelease, f.isQuarantine && f.nodes.All()
-
 	nodes := v.selectNodes(f.nodes)
-	examine := func(m *metric) error {
+	examineMetric := func(m *metric) error {
 		row, err := v.metricRow(m)
 		if err != nil {
 			return err
@@ -118,24 +134,26 @@ func (f *coarseningFinder) coarsensValues(ctx context.Context, db *DB, taken win
 			}
 		}
 
-		// A metric that loses all its values no longer limits the resolution of the others.
-		isSelected := !f.isRelease && f.selector.Match(m.nameWithLabels())
-		losesFineValues, keepsValues := false, f.isQuarantine
+		// A metric that loses all its values for good no longer limits the resolution of the others.
+		isSelected := quarantined == f.isRelease && f.selector.Match(m.nameWithLabels())
+		losesFineValues, keepsValues := false, f.isQuarantine || f.isRelease
 		err = v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
 			if isSelected && nodes.has(node) {
 				losesFineValues = losesFineValues || spanset.Overlaps(fine, values)
 				keepsValues = keepsValues || f.Span.Intersect(values) != values
 			} else {
-				hasOtherValues = hasOtherValues || spanset.Overlaps(fine, values)
+				found.hasOtherValues = found.hasOtherValues || spanset.Overlaps(fine, values)
 				keepsValues = true
 			}
 		})
 
-		coarsensMetric = coarsensMetric || losesFineValues && keepsValues
-		if err == nil && coarsensMetric && hasOtherValues {
+		found.coarsensMetric = found.coarsensMetric || losesFineValues && keepsValues
+		if err == nil && found.coarsensMetric && found.hasOtherValues {
 			return errFound
 		}
 		return err
 	}
-	return wasFound(v.guard(func() error { return v.selection.selected.eachIn(taken, nil, forEachMetric(examine)) }))
+
+	_, err = wasFound(v.guard(func() error { return v.selection.selected.eachIn(taken, nil, forEachMetric(examineMetric)) }))
+	return found, err
 }

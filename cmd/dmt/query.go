@@ -286,12 +286,13 @@ func queryBackup(ctx context.Context, db *storage.DB, q window.Query, now time.T
 		err = hints.ExtendError(ctx, q, err)
 		return answer, api.HintError{Err: err, Hint: hint.OfError(err)}
 	}
-	if err := plot.CheckUnits(answer.Metric, answer.Units); err != nil {
+	if err := plot.CheckUnits(answer.Metric.Name(), answer.Units); err != nil {
 		return answer, err
 	}
 
 	advice := hints.Advise(ctx, q, now, answer.Results)
 	answer.Warnings = append(answer.Warnings, advice.Warnings...)
+	answer.Warnings = append(answer.Warnings, plot.UnitWarnings(answer.Metric.Name(), answer.Units)...)
 	answer.Warnings = append(answer.Warnings, display.ExpiryWarnings(answer.Metric, answer.ExpiredBefore)...)
 
 	nodes, err := hint.CheckNodes(ctx, db, q, false)

@@ -104,7 +104,12 @@ func TestRemoval_CoarsensOnlyWithConsent(t *testing.T) {
 		m.add(`c{pod="1"}`, "web-1", "100d")
 		m.add(`c{pod="2"}`, "web-2", "100d", "1m")
 		m.expect("Delete", ofWeb2(`c{pod="2"}`)+`,"to":"50d","align":"outward"`, rejected)
-		m.expect("Delete", ofWeb2("c{*}"), `"values":"2"`)
+		m.expect("PlanRemoval", `"delete":true,"request":{`+ofWeb2("c{*}")+`}`, `"lost":[]`)
+
+		// Its release would limit them again, so the quarantine needs the consent, and the release no second one.
+		m.expect("Quarantine", ofWeb2("c{*}"), rejected)
+		m.expect("Quarantine", ofWeb2("c{*}")+consent, `"values":"2"`)
+		m.expect("Quarantine", ofWeb2("c{*}")+`,"release":true`, `"values":"2"`)
 
 		// Values age in a quarantine.
 		m.expect("Quarantine", ofWeb2("d"), `"values":"0"`)

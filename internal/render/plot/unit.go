@@ -2,7 +2,6 @@ package plot
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -104,26 +103,10 @@ func MixedUnits(name string, stated []string) []string {
 	return named
 }
 
-// CheckUnits returns a *window.InputError if one result of a selector would merge different units, given its
-// window.Answer.Units.
-func CheckUnits(selector window.Metric, stated []string) error {
-	if len(stated) < 2 {
-		return nil
-	}
-	sel, err := window.ParseSelector(string(selector))
-	if err != nil {
-		return err
-	}
-	return CheckUnitsOf(sel.Name(), sel.Conditions(), stated)
-}
-
-// CheckUnitsOf is CheckUnits for a name and conditions on its labels.
-func CheckUnitsOf[Condition interface{ Label() string }](name string, conditions []Condition, stated []string) error {
-	// Only the user knows the unit of values that state none. With unit=~"ms|", the user has said so.
-	choosesUnits := slices.ContainsFunc(conditions, func(c Condition) bool {
-		return c.Label() == window.UnitLabel || window.ResourcePrefix+c.Label() == window.UnitLabel
-	})
-	if choosesUnits && len(stated) > 0 && stated[0] == "" && !UnitOf(name, "").IsKnown() {
+// CheckUnits returns a *window.InputError if one result of a metric name would merge units that are known to differ,
+// given its window.Answer.Units. Values whose unit is unknown may well have that of the others.
+func CheckUnits(name string, stated []string) error {
+	if len(stated) > 0 && stated[0] == "" && !UnitOf(name, "").IsKnown() {
 		stated = stated[1:]
 	}
 
@@ -133,10 +116,17 @@ func CheckUnitsOf[Condition interface{ Label() string }](name string, conditions
 	}
 	message := fmt.Sprintf("%s has values of different units (%s), which cannot be merged: select one with unit=%q, or group by unit",
 		name, display.EscapeUnprintable(strings.Join(units, ", ")), units[0])
-	if len(stated) == 2 && stated[0] == "" && !UnitOf(name, "").IsKnown() {
-		message += fmt.Sprintf("; if all are in that unit, select unit=~%q", regexp.QuoteMeta(units[0])+"|")
-	}
 	return &window.InputError{Field: "metric", Reason: window.ReasonMixedUnits, Message: message}
+}
+
+// UnitWarnings returns a sentence if values of an unknown unit are merged with others, given units that CheckUnits accepts.
+func UnitWarnings(name string, stated []string) []string {
+	units := MixedUnits(name, stated)
+	if units == nil {
+		return nil
+	}
+	return []string{fmt.Sprintf("some values of %s state no unit, and count as %s like the others; group by unit to see them apart",
+		name, display.EscapeUnprintable(units[0]))}
 }
 
 // CheckComparable returns a *window.InputError if the two sides of a comparison are known to have different units.

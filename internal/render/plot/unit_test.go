@@ -1,12 +1,8 @@
 package plot
 
 import (
-	"fmt"
 	"slices"
-	"strings"
 	"testing"
-
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func TestUnit_Format(t *testing.T) {
@@ -54,17 +50,16 @@ func TestMixedUnits_NamesOnlyUnitsThatDiffer(t *testing.T) {
 	f([]string{"{byte}", "{request}"}, "{byte}", "{request}")
 }
 
-func TestCheckUnits_MergesValuesWithoutAUnitOnlyOnRequest(t *testing.T) {
-	f := func(selector window.Metric, want string, stated ...string) {
+func TestCheckUnits_RejectsOnlyUnitsThatAreKnownToDiffer(t *testing.T) {
+	f := func(name string, isRejected bool, stated ...string) {
 		t.Helper()
-		if got := fmt.Sprint(CheckUnits(selector, stated)); !strings.HasSuffix(got, want) {
-			t.Errorf("CheckUnits(%s, %q) = %s, want %s", selector, stated, got, want)
+		if err := CheckUnits(name, stated); (err != nil) != isRejected {
+			t.Errorf("CheckUnits(%s, %q) = %v, want an error: %t", name, stated, err, isRejected)
 		}
 	}
-	f("lat", "<nil>", "s", "seconds")
-	f("lat", `unit="ms", or group by unit`, "ms", "s")
-	f("lat", `select unit=~"ms|"`, "", "ms")
-	f(`lat{unit=~"ms|"}`, "<nil>", "", "ms")
-	f(`lat{unit=~".*"}`, "group by unit", "", "ms", "s")
-	f(`lat_seconds{unit=~"ms|"}`, "group by unit", "", "ms")
+	f("lat", false, "s", "seconds")
+	f("lat", true, "ms", "s")
+	f("lat", false, "", "ms")
+	f("lat", true, "", "ms", "s")
+	f("lat_seconds", true, "", "ms")
 }

@@ -43,7 +43,7 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 		err = checkUnits(e)
 	}
 	e.MissingClusters = source.Notices().MissingClusters
-	e.Warnings = append(e.Warnings, warnings...)
+	e.Warnings = slices.Concat(e.Warnings, warnings, plot.UnitWarnings(q.Metric.Name(), e.AllUnits))
 
 	if shared := base.Span.Intersect(current.Span); !shared.Empty() && q.BaseMetric == "" && len(q.BaseNodes) == 0 {
 		e.Warnings = append(e.Warnings, fmt.Sprintf("both windows contain %v, which makes any change look smaller", shared))
@@ -55,7 +55,7 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 func checkUnits(e window.Explanation) error {
 	current, base := e.Current.Metric, e.Base.Metric
 	return cmp.Or(
-		plot.CheckUnits(current, e.AllUnits),
+		plot.CheckUnits(current.Name(), e.AllUnits),
 		plot.CheckComparable(plot.CommonUnit(current.Name(), e.AllUnits), plot.CommonUnit(base.Name(), e.AllUnits)),
 	)
 }

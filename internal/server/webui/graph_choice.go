@@ -223,7 +223,7 @@ func (ui *UI) queryPoints(
 		// Clients send a bucket within one base width after its end.
 		return plot.RatePoints(a, step, now.Add(-base.Duration()).Unix()), nil
 	}
-	return plot.QuantilePoints(a, s.q), plot.CheckUnits(a.Metric, a.Units)
+	return plot.QuantilePoints(a, s.q), plot.CheckUnits(a.Metric.Name(), a.Units)
 }
 
 // queryChosenLines returns the chart of lines for an SVG file, or nil if the file shows the median chart.

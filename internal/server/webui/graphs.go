@@ -95,13 +95,11 @@ func (ui *UI) queryGraphs(ctx context.Context, form url.Values, withHeatmap bool
 		return g, err
 	}
 	g.series.Unit = plot.CommonUnit(res.Metric.Name(), res.AllUnits())
-	if plot.CheckUnits(res.Metric, res.Units) != nil {
-		g.units, withHeatmap = plot.MixedUnits(res.Metric.Name(), res.Units), false
-	}
+	g.units = plot.MixedUnits(res.Metric.Name(), res.Units)
 	g.steps = res.Results
 	g.series.Zone = q.Zone
 	g.utcDaysUntil = res.UTCUntil
-	if withHeatmap {
+	if withHeatmap && g.units == nil {
 		if heat, err := rows.Heatmap(res, g.series); err == nil { // on an error, show the page without the heat map
 			g.heatmap = &heat
 		}

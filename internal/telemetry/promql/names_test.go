@@ -87,7 +87,7 @@ func TestEval_Units(t *testing.T) {
 		`increase(lat_sum[1m])`, `increase(lat_bucket{le="1"}[1m])`, `sum by (le) (increase(lat_bucket[1m]))`,
 		`histogram_quantile(0.5, sum(rate(lat[1m])))`, `histogram_avg(sum(rate(lat[1m])))`, `sum(rate(lat[1m]))`,
 	} {
-		if _, err := s.eval(expression, instant(600)); err == nil || !strings.Contains(err.Error(), "different units (ms, s, none)") {
+		if _, err := s.eval(expression, instant(600)); err == nil || !strings.Contains(err.Error(), "different units (ms, s)") {
 			t.Errorf("%s fails with %v, want the different units", expression, err)
 		}
 	}

@@ -180,7 +180,7 @@ func (s *scan) fetch() error {
 	if !s.needsOneUnit {
 		units = a.Units
 	}
-	if err := plot.CheckUnitsOf(r.name, q.Labels, units); err != nil && s.readsValues() {
+	if err := plot.CheckUnits(r.name, units); err != nil && s.readsValues() {
 		return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
 	}
 	s.setWindows(a.Windows, last.Spans)
