@@ -151,6 +151,49 @@ func TestLoad_ConstantRowsLoadIfTheyAreKnownToBeNew(t *testing.T) {
 	o.load("m", 1, "", name)
 }
 
+// constantRows returns rows with a route in place of /cart, and the value 1.
+func constantRows(route string) (rows []string) {
+	for _, row := range randomRows("a", time.Hour, 1) {
+		start, _, _ := strings.Cut(row, "/cart")
+		rows = append(rows, start+route+",1\n")
+	}
+	return rows
+}
+
+func TestLoad_RefusesAnAppendedOverlap(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := overlapTest{t: t, addr: addr}
+
+	a := randomRows("a", time.Hour, 1)
+	o.load("m", 405, "", o.file(a[:405]))
+	o.load("m", 0, "lines 407 to 611 repeat those that an earlier load", o.file(a[:405], a[200:405]))
+	o.load("m", 0, "repeat those that an earlier load", o.file(a[:405], a[380:]))
+	o.load("m", 195, "", o.file(a))
+
+	// A log that only goes back by seconds may have the same values by nature.
+	constant := constantRows("/")
+	o.load("c", 400, "", o.file(constant[:400]))
+	o.load("c", 0, "cannot be told from", o.file(constant[:400], constant[200:]))
+	o.load("c", 220, "", o.file(constant[:400], constant[380:]))
+}
+
+func TestLoad_OtherSeriesNeedStrongEvidence(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := overlapTest{t: t, addr: addr}
+	db, web := constantRows("/db"), constantRows("/web")
+
+	o.load(`up{job="db"}`, 600, "", o.file(db))
+	o.load(`up{job="web"}`, 600, "", o.file(db))
+	o.load(`up{job="web",site="a"}`, 0, "ingested. If they are other measurements, add --allow-overlap. Otherwise", o.file(db))
+	o.load("together", 1200, "", o.file(db), o.file(web), "--label-column", "route")
+
+	a := o.file(randomRows("a", time.Hour, 1))
+	o.load(`m{job="db"}`, 600, "", a)
+	o.load(`m{job="web"}`, 0, "repeat those", a)
+}
+
 // proxyWithoutCompareLoad forwards to addr, but gives CompareLoad a path that the member does not know, or an error.
 func proxyWithoutCompareLoad(t *testing.T, addr string, isBroken bool) string {
 	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})

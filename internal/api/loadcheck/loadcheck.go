@@ -21,7 +21,7 @@ const MaxNodes = window.MaxGlobs
 // up to 50 bytes. With lower limits, ordinary loads into dense data would be refused.
 const (
 	maxRequestBins = 1 << 19
-	maxStoredBins  = 1 << 23
+	maxStoredBins  = 1 << 24
 )
 
 // Source passes the stored sketches that q selects to yield, including the quarantined ones. It stops at the first
@@ -53,9 +53,11 @@ func Answer(req *dmtv1.CompareLoadRequest, read Source) (*dmtv1.CompareLoadRespo
 
 	res := new(dmtv1.CompareLoadResponse)
 	setResult(res, c.result())
-	for i, span := range c.storedSpans {
-		if !span.IsAll() {
-			res.Stored = append(res.Stored, placeToProto(overlap.Place{Node: req.GetNodes()[i], Span: span}))
+	for i, halves := range c.storedSpans {
+		for _, span := range halves {
+			if !span.IsAll() {
+				res.Stored = append(res.Stored, placeToProto(overlap.Place{Node: req.GetNodes()[i], Span: span}))
+			}
 		}
 	}
 	return res, nil
@@ -83,16 +85,31 @@ type comparison struct {
 	indexByNode map[string]int
 	hasValues   bool     // the request has added values
 	ownMetrics  []uint64 // sorted hashes
+	ownLabels   LabelHashes
 
-	all, own        []*overlap.Node // with all label sets, and with those of the request
-	hasOtherMetrics bool
-	storedSpans     []window.Span
-	storedBins      int
+	// Each scope is compared on its own, because further label sets can hide a repeat.
+	nodesByScope [scopeCount][]*overlap.Node
+	hasScope     [scopeCount]bool // a stored metric has this as its narrowest scope
+
+	// An overlap often lies at both ends of a file. With a span for each half, the caller can skip the rows between.
+	middle      int64
+	storedSpans [][2]window.Span
+	storedBins  int
 
 	decoded    sketch.Sketch
 	lastMetric string
-	isLastOwn  bool
+	lastScope  scope
 }
+
+// scope is a set of label sets. Each includes the previous one.
+type scope int
+
+const (
+	ownScope        scope = iota // those of the request
+	compatibleScope              // those that may be the same series with more or fewer labels
+	fullScope
+	scopeCount
+)
 
 func newComparison(req *dmtv1.CompareLoadRequest) (*comparison, error) {
 	added, err := parseBuckets("added", req.GetAdded())
@@ -107,15 +124,18 @@ func newComparison(req *dmtv1.CompareLoadRequest) (*comparison, error) {
 	c := &comparison{
 		indexByNode: make(map[string]int), hasValues: len(added) > 0,
 		ownMetrics:  slices.Sorted(slices.Values(req.GetMetricHashes())),
-		storedSpans: make([]window.Span, len(req.GetNodes())),
+		ownLabels:   slices.Sorted(slices.Values(req.GetLabelHashes())),
+		middle:      req.GetFrom()/2 + req.GetTo()/2,
+		storedSpans: make([][2]window.Span, len(req.GetNodes())),
 	}
 	for i, name := range req.GetNodes() {
 		if _, ok := c.indexByNode[name]; ok {
 			return nil, invalid("nodes", fmt.Sprintf("%.80q is listed twice", name))
 		}
 		c.indexByNode[name] = i
-		c.all = append(c.all, overlap.NewNode(name, added[name], known[name]))
-		c.own = append(c.own, overlap.NewNode(name, added[name], known[name]))
+		for s := range scopeCount {
+			c.nodesByScope[s] = append(c.nodesByScope[s], overlap.NewNode(name, added[name], known[name]))
+		}
 		delete(added, name)
 	}
 	if len(added) > 0 {
@@ -129,7 +149,11 @@ func (c *comparison) addStored(b *dmtv1.BucketSketch) error {
 	if !ok {
 		return nil
 	}
-	c.storedSpans[i] = overlap.Hull(c.storedSpans[i], spanOf(b))
+	half := &c.storedSpans[i][0]
+	if b.GetStart() >= c.middle {
+		half = &c.storedSpans[i][1]
+	}
+	*half = overlap.Hull(*half, spanOf(b))
 	if !c.hasValues {
 		return nil
 	}
@@ -137,37 +161,49 @@ func (c *comparison) addStored(b *dmtv1.BucketSketch) error {
 	if err := c.decoded.UnmarshalBinary(b.GetSketch()); err != nil {
 		return fmt.Errorf("decode a stored sketch of node %s at %s: %w", b.GetNode(), window.FormatTime(b.GetStart()), err)
 	}
-	bucket := overlap.Bucket{Span: spanOf(b), Sketch: &c.decoded}
-	c.storedBins += c.all[i].AddStored(bucket)
-	if c.storedBins > maxStoredBins {
-		return invalid("added", "meets too many stored values for one comparison: load a shorter time")
+	if b.GetMetric() != c.lastMetric || c.lastMetric == "" { // sources sort by metric
+		c.lastMetric = b.GetMetric()
+		c.lastScope = c.scopeOf(c.lastMetric)
+		c.hasScope[c.lastScope] = true
 	}
 
-	if b.GetMetric() != c.lastMetric { // sources sort by metric
-		c.lastMetric = b.GetMetric()
-		_, c.isLastOwn = slices.BinarySearch(c.ownMetrics, HashMetric(c.lastMetric))
+	for s := c.lastScope; s < scopeCount; s++ {
+		c.storedBins += c.nodesByScope[s][i].AddStored(overlap.Bucket{Span: spanOf(b), Sketch: &c.decoded})
 	}
-	if c.isLastOwn {
-		c.own[i].AddStored(bucket)
-	} else {
-		c.hasOtherMetrics = true
+	if c.storedBins > maxStoredBins {
+		return invalid("added", "meets too many stored values for one comparison: load a shorter time")
 	}
 	return nil
 }
 
-// result returns that of the two comparisons which is more suspect.
-func (c *comparison) result() overlap.Result {
-	all := overlap.Compare(c.all)
-	if !c.hasOtherMetrics {
-		return all
+// scopeOf returns the narrowest scope of a stored metric.
+func (c *comparison) scopeOf(metric string) scope {
+	if _, ok := slices.BinarySearch(c.ownMetrics, HashMetric(metric)); ok {
+		return ownScope
 	}
+	if c.ownLabels.ConflictsWith(metric) {
+		return fullScope
+	}
+	return compatibleScope
+}
 
-	own := overlap.Compare(c.own)
-	ownVerdict, _ := own.Verdict()
-	if verdict, _ := all.Verdict(); ownVerdict > verdict {
-		return own
+// result returns that of the most suspect scope, or else of the widest.
+func (c *comparison) result() (worst overlap.Result) {
+	worstVerdict := overlap.Distinct
+	for s, nodes := range c.nodesByScope {
+		if !c.hasScope[s] {
+			continue
+		}
+
+		r := overlap.Compare(nodes)
+		if scope(s) == fullScope {
+			r.KeepStrongEvidence()
+		}
+		if verdict, _ := r.Verdict(); verdict >= worstVerdict {
+			worst, worstVerdict = r, verdict
+		}
 	}
-	return all
+	return worst
 }
 
 // HashMetric returns an element of metric_hashes for the canonical text of a metric.
@@ -223,7 +259,8 @@ func Merge(res, other *dmtv1.CompareLoadResponse) {
 func ResultOf(res *dmtv1.CompareLoadResponse) overlap.Result {
 	return overlap.Result{
 		Shared: res.GetShared(), Mismatched: res.GetMismatched(), Copies: res.GetCopies(),
-		Bits: float64(res.GetBits()), Run: PlaceOf(res.GetRun()), Equal: PlaceOf(res.GetEqual()),
+		Bits: float64(res.GetBits()), Run: PlaceOf(res.GetRun()),
+		Likeness: float64(res.GetLikeness()), Equal: PlaceOf(res.GetEqual()), Seam: PlaceOf(res.GetSeam()),
 	}
 }
 
@@ -235,7 +272,9 @@ func setResult(res *dmtv1.CompareLoadResponse, r overlap.Result) {
 	// The fraction would reveal more of the stored values than the verdict needs.
 	res.Bits = uint32(min(r.Bits, math.MaxUint8))
 	res.Run = placeToProto(r.Run)
+	res.Likeness = int32(max(math.MinInt8, min(r.Likeness, math.MaxInt8)))
 	res.Equal = placeToProto(r.Equal)
+	res.Seam = placeToProto(r.Seam)
 }
 
 // PlaceOf converts a NodeSpan.

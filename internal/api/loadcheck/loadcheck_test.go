@@ -57,6 +57,20 @@ func TestAnswer_RejectsInvalidRequests(t *testing.T) {
 	})
 }
 
+func TestAnswer_LeavesOutTheTimeBetweenStoredEnds(t *testing.T) {
+	req := &dmtv1.CompareLoadRequest{Name: "m", From: 0, To: 1000, Nodes: []string{"a"}}
+	res, err := Answer(req, func(_ window.Query, yield func(*dmtv1.BucketSketch) error) error {
+		return errors.Join(
+			yield(&dmtv1.BucketSketch{Node: "a", Start: 10, WidthS: 10}),
+			yield(&dmtv1.BucketSketch{Node: "a", Start: 990, WidthS: 10}))
+	})
+
+	want := &dmtv1.CompareLoadResponse{Stored: []*dmtv1.NodeSpan{{Node: "a", From: 10, To: 20}, {Node: "a", From: 990, To: 1000}}}
+	if err != nil || !proto.Equal(res, want) {
+		t.Errorf("Answer = %v, %v, want %v", res, err, want)
+	}
+}
+
 func FuzzAnswer(f *testing.F) {
 	seed, _ := proto.Marshal(validRequest())
 	f.Add(seed)

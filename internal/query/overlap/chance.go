@@ -15,8 +15,9 @@ const (
 	// not be told from values that are always the same. With more, such values would pass for a repeat.
 	unseenValues = 32
 
-	// partTollBits is subtracted if only the start or the end of a bucket matches, because several of those are tried.
-	partTollBits = 8
+	// differenceBits is the cost of a bin whose counts differ by one. It grows with the logarithm of the difference. A
+	// higher cost would miss corrections, and with a lower one, other measurements would be alike on average.
+	differenceBits = 2.5
 )
 
 // neighbourhood estimates the chances for one pair from the pairs around it. Of each, it uses the larger side.
@@ -45,22 +46,75 @@ func (n *neighbourhood) moveTo(i int) {
 	}
 }
 
-// weighPair returns the evidence for a repeat in the selected pair, and whether one side contains the other.
-func (n *neighbourhood) weighPair(p pair) (bits float64, isContained bool) {
+// weighPair returns the evidence for a repeat in the selected pair, the likeness of its sides, and whether one of
+// them contains the other.
+func (n *neighbourhood) weighPair(p pair) (bits, likeness float64, isContained bool) {
 	bits, isContained = n.weigh(&p.added, &p.stored)
-	if isContained {
-		return bits, true
+	likeness = max(weighLikeness(&p.added, &p.stored), -maxUnlikenessBits)
+	if isContained && (n.at == 0 || n.at == len(n.pairs)-1) {
+		likeness = max(likeness, 0) // the file may have only a part of this bucket
+	}
+	if len(p.parts) == 1 {
+		return bits, likeness, isContained
 	}
 
-	// An overlap can begin and end within one wide bucket.
-	for count := len(p.parts) / 2; count > 0; count /= 2 {
-		for _, end := range []histogram{sum(p.parts[:count]), sum(p.parts[len(p.parts)-count:])} {
-			if partBits, _ := n.weigh(&end, &p.stored); partBits > partTollBits {
-				bits = max(bits, partBits-partTollBits)
-			}
+	// An overlap can begin or end within one wide bucket.
+	for _, isLast := range []bool{false, true} {
+		e := findEnd(&p, isLast)
+		if e.inner.count == 0 || e.inner.count == p.added.count {
+			continue
+		}
+
+		if endBits, _ := n.weigh(&e.inner, &p.stored); endBits > endTollBits && !e.recursIn(&p.added) {
+			bits = max(bits, endBits-endTollBits)
+		}
+		if bracketBits := e.weighBracket(&p.stored); bracketBits > 0 {
+			bits = max(bits, bracketBits-endTollBits)
+			likeness = max(likeness, bracketBits)
 		}
 	}
-	return bits, false
+	return bits, likeness, isContained
+}
+
+// weighLikeness returns the logarithm of the likelihood ratio of a corrected copy and of values that were dealt to the
+// two sides at random.
+func weighLikeness(a, b *histogram) float64 {
+	bits := log2Binomial(a.count, b.count)
+	weighBin := func(at bin) {
+		inA, inB := a.countByBin[at], b.countByBin[at]
+		difference := max(inA, inB) - min(inA, inB)
+
+		// Values that change slowly often have the same bins, but other extremes.
+		hasOtherExtreme := at == a.minBin && a.min != b.min || at == a.maxBin && a.max != b.max
+		if difference == 0 && hasOtherExtreme && !a.isInexact && !b.isInexact {
+			difference = 2
+		}
+
+		if inA+inB == 1 {
+			bits-- // a corrected value is as likely to be on either side
+		} else {
+			bits -= log2Binomial(inA, inB) + differenceBits*math.Log2(float64(1+difference))
+		}
+	}
+
+	for at := range a.countByBin {
+		weighBin(at)
+	}
+	for at := range b.countByBin {
+		if a.countByBin[at] == 0 {
+			weighBin(at)
+		}
+	}
+	return bits
+}
+
+// log2Binomial returns the logarithm of the number of ways to deal a and b values to two sides.
+func log2Binomial(a, b uint64) float64 {
+	logFactorial := func(n float64) float64 {
+		result, _ := math.Lgamma(n + 1)
+		return result
+	}
+	return (logFactorial(float64(a)+float64(b)) - (logFactorial(float64(a)) + logFactorial(float64(b)))) / math.Ln2
 }
 
 // weigh returns the logarithm of the likelihood ratio of a repeat and of other measurements.

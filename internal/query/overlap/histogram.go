@@ -106,15 +106,20 @@ func (h *histogram) hasBinsOf(o *histogram) bool {
 	return true
 }
 
-// isNear reports whether two histograms differ in about a tenth of the values in which two samples of their size would.
-func (h *histogram) isNear(o *histogram) bool {
-	var common uint64
+func (h *histogram) countCommon(o *histogram) (common uint64) {
 	for b, n := range h.countByBin {
 		common += min(n, o.countByBin[b])
 	}
+	return common
+}
 
-	different := float64(h.count + o.count - 2*common)
-	return different <= math.Sqrt(float64(h.count)*float64(len(h.countByBin)))/10
+// hasOutlierOf reports whether h has a value that is further from those of o than these are from each other.
+func (h *histogram) hasOutlierOf(o *histogram) bool {
+	spread := o.max - o.min
+	if o.isConstant() {
+		spread = max(1, math.Abs(o.max)/10) // a flag that flips, or a gauge that moves a step, is no outlier
+	}
+	return h.max > o.max+spread || h.min < o.min-spread
 }
 
 // coverage estimates the chance that one more value would fall into an occupied bin, by the method of Good and Turing.

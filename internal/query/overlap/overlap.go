@@ -3,7 +3,8 @@
 // It compares the two sides in each bucket that both have on a node, with all label sets merged. After a repeat, the
 // side with more values contains the other one, bin by bin. Other measurements do so only by chance. Each bucket
 // therefore yields evidence in bits, as a likelihood ratio: a contained bin adds the more, the less probable that is
-// by chance, and a missing bin subtracts. Result.Verdict has the thresholds.
+// by chance, and a missing bin subtracts. Few distinct values are contained anyway, so the likeness of their counts is
+// weighed too. Result.Verdict has the thresholds, and ends.go covers an overlap that ends within a wide bucket.
 //
 // The content cannot reveal a repeat whose values have all changed, nor one that hides in so many other values that
 // these would contain it anyway.
@@ -24,10 +25,22 @@ const (
 	// rotated logs often share by chance. More would miss an overlap of a few rows.
 	minBits = 6
 
-	// manyValues is the size from which a bucket with another minimum or maximum can still be a copy. In smaller ones,
-	// values that change slowly often have the same bins.
-	manyValues = 32
+	// minLikenessBits makes the two sides indistinct. More would miss a corrected row among fifty of three distinct
+	// values, and less would refuse more short files of other samplers.
+	minLikenessBits = 4
+
+	// maxUnlikenessBits is the most that one bucket subtracts from the likeness. With more, a few changed buckets would
+	// hide a copy. With less, chance would add up in long files.
+	maxUnlikenessBits = 4
+
+	// otherSeriesBits is the further likeness that other series need. With less, rare events would often coincide.
+	// With more, a short file could be loaded again under a corrected label.
+	otherSeriesBits = 8
 )
+
+// MarginSeconds of new values are needed on each side of the shared time. They show which values are common. More
+// would add to the requests of rotated logs, and fewer would take common values for a repeat.
+const MarginSeconds = 120
 
 // Bucket holds values of one node.
 type Bucket struct {
@@ -46,19 +59,22 @@ type Place struct {
 // Result is the outcome of a comparison. The zero value means that the two sides share no bucket.
 type Result struct {
 	Shared     uint64 // buckets in which both sides have values
-	Mismatched uint64 // shared buckets that are no copies, and in which neither side contains the other
-	Copies     uint64 // shared buckets whose sides are almost equal, or have only one and the same value
+	Mismatched uint64 // shared buckets whose sides are not alike, and in which neither contains the other
+	Copies     uint64 // shared buckets whose sides are equal, or have only one and the same value
 
-	Bits  float64 // evidence of the strongest run of shared buckets
-	Run   Place   // the strongest part of a run on one node
-	Equal Place   // the copies on the first node that has any
+	Bits float64 // evidence of the strongest run of shared buckets
+	Run  Place   // the strongest part of a run on one node
+
+	Likeness float64 // evidence in bits that the sides are the same, but for corrections, wherever they meet
+	Equal    Place   // the buckets that are alike, on the first node that has any
+
+	Seam Place // the first bucket in which one side takes over from the other, and which has too many values for that
 }
 
 // Merge adds the result for other nodes, or for other stored values.
 func (r *Result) Merge(o Result) {
-	if r.Copies == 0 {
-		r.Equal = o.Equal
-	}
+	r.Equal = cmp.Or(r.Equal, o.Equal)
+	r.Seam = cmp.Or(r.Seam, o.Seam)
 	if o.Bits > r.Bits {
 		r.Bits, r.Run = o.Bits, o.Run
 	}
@@ -66,6 +82,14 @@ func (r *Result) Merge(o Result) {
 	r.Shared += o.Shared
 	r.Mismatched += o.Mismatched
 	r.Copies += o.Copies
+	r.Likeness += o.Likeness
+}
+
+// KeepStrongEvidence adapts the result to stored values of other series, which often look the same by nature.
+func (r *Result) KeepStrongEvidence() {
+	r.Copies = 0
+	r.Seam = Place{}
+	r.Likeness -= otherSeriesBits
 }
 
 // Verdict says how the new values relate to the stored ones.
@@ -85,9 +109,14 @@ func (r *Result) Verdict() (Verdict, Place) {
 		return Repeated, r.Run
 	}
 
-	// The first and last bucket of an overlap are no copies, nor is one with a corrected row.
-	if r.Copies > 0 && 3*r.Copies >= r.Shared && 20*r.Mismatched <= r.Shared {
+	// Constant values yield no evidence either way. The first and last bucket of an overlap are no copies.
+	isCopied := r.Copies > 0 && 3*r.Copies >= r.Shared && 20*r.Mismatched <= r.Shared
+	isAlike := r.Likeness >= minLikenessBits && 4*r.Mismatched <= r.Shared
+	if isCopied || isAlike {
 		return Indistinct, r.Equal
+	}
+	if r.Seam.Node != "" {
+		return Indistinct, r.Seam
 	}
 	return Distinct, Place{}
 }
@@ -98,6 +127,19 @@ type Node struct {
 	added  []Bucket // disjoint, in time order
 	known  []Bucket
 	stored map[window.Span]*sketch.Sketch
+
+	before, after tally // the stored buckets next to those with new values
+}
+
+// tally is the number of values in a span.
+type tally struct {
+	span  window.Span
+	count uint64
+}
+
+func (t *tally) add(b Bucket) {
+	t.span = Hull(t.span, b.Span)
+	t.count += b.Sketch.Count()
 }
 
 // NewNode begins a comparison. It keeps the sketches without modifying them. added has the new values. known has
@@ -125,10 +167,18 @@ func NewNode(name string, added, known []Bucket) *Node {
 }
 
 // AddStored adds stored values, in any order, and returns the number of bins by which n has grown. It keeps at most
-// a few sketches for each bucket of new values, and no reference to that of b.
+// a few sketches for each bucket of new values, and no reference to that of b. The caller should include the
+// bucket before the new values and the one after them.
 func (n *Node) AddStored(b Bucket) (newBins int) {
 	i := sort.Search(len(n.added), func(i int) bool { return n.added[i].Span.To > b.Span.From })
 	if i == len(n.added) || n.added[i].Span.From >= b.Span.To {
+		switch {
+		case len(n.added) == 0:
+		case i == 0 && n.added[0].Span.From-b.Span.To < b.Span.Seconds():
+			n.before.add(b)
+		case i == len(n.added) && b.Span.From-n.added[i-1].Span.To < b.Span.Seconds():
+			n.after.add(b)
+		}
 		return 0
 	}
 
@@ -161,19 +211,45 @@ func Compare(nodes []*Node) (r Result) {
 		var partBits float64
 
 		pairs := n.pairBuckets()
+		if len(pairs) == 0 {
+			continue
+		}
+
+		firstSeam := n.checkSeam(pairs, false)
+		if firstSeam == overfullSeam {
+			r.Seam = cmp.Or(r.Seam, Place{n.name, pairs[0].span})
+		} else if n.checkSeam(pairs, true) == overfullSeam {
+			r.Seam = cmp.Or(r.Seam, Place{n.name, pairs[len(pairs)-1].span})
+		}
+
 		around := neighbourhood{pairs: pairs}
+		hasOtherSource := n.hasOtherSource()
+		isCorrected := hasOneCorrection(pairs)
+
 		for i, p := range pairs {
 			if p.stored.count == 0 {
 				continue
 			}
 
 			around.moveTo(i)
-			bits, isContained := around.weighPair(p)
+			bits, likeness, isContained := around.weighPair(p)
 			r.Shared++
-			if isCopy(pairs, i, isContained) {
-				r.addCopy(n.name, p.span)
-			} else if !isContained {
+			if !isContained && !isCorrected && likeness <= 0 {
 				r.Mismatched++
+			}
+
+			// Values without variety look like a copy, which counts only if nothing else explains them.
+			isExplained := hasOtherSource || firstSeam == closedSeam && i == 0 && p.added.isConstant()
+			isCopied := !isExplained && (isCorrected || isContained && isCopy(pairs, i))
+			if isCopied {
+				r.Copies++
+			}
+			if hasOtherSource {
+				likeness = min(likeness, 0)
+			}
+			r.Likeness += likeness
+			if (isCopied || likeness > 0) && (r.Equal.Node == "" || r.Equal.Node == n.name) {
+				r.Equal = Place{n.name, Hull(r.Equal.Span, p.span)}
 			}
 
 			runBits = max(0, runBits+bits)
@@ -192,19 +268,44 @@ func Compare(nodes []*Node) (r Result) {
 	return r
 }
 
-func (r *Result) addCopy(node string, span window.Span) {
-	if r.Copies == 0 || r.Equal.Node == node {
-		r.Equal = Place{node, Hull(r.Equal.Span, span)}
+// hasOtherSource reports whether the known rows shared their last whole bucket with other values, as the growing logs
+// of two processes do.
+func (n *Node) hasOtherSource() bool {
+	var known tally
+	for _, b := range n.known {
+		known.span = Hull(known.span, b.Span)
+		if b.Span.Overlaps(n.before.span) {
+			known.add(b)
+		}
 	}
-	r.Copies++
+	return known.count > 0 && known.span.From <= n.before.span.From && n.before.count > known.count
 }
 
-// isCopy reports whether a pair counts towards Result.Copies.
-func isCopy(pairs []pair, i int, isContained bool) bool {
+// hasOneCorrection reports whether the two sides have the same counts, and differ in one value that does not look like
+// chance. The likeness of a short file is too small to show that.
+func hasOneCorrection(pairs []pair) bool {
+	var added, stored histogram
+	var different uint64
+	for _, p := range pairs {
+		different += p.added.count - p.added.countCommon(&p.stored)
+		if p.added.count != p.stored.count || different > 1 {
+			return false
+		}
+		added.add(p.added)
+		stored.add(p.stored)
+	}
+
+	// Two samplers of few distinct values often differ in only one, but that is no outlier.
+	isVaried := added.coverage() < 0.5
+	return different == 1 && added.count > 2 && (isVaried || added.hasOutlierOf(&stored) || stored.hasOutlierOf(&added))
+}
+
+// isCopy reports whether a pair counts towards Result.Copies, if one side contains the other.
+func isCopy(pairs []pair, i int) bool {
 	added, stored := &pairs[i].added, &pairs[i].stored
-	isEqual := added.isNear(stored) && (isContained || added.count >= manyValues)
+	isEqual := added.count == stored.count
 	if len(pairs) == 1 || 0 < i && i < len(pairs)-1 {
-		return isEqual || isContained && added.isConstant() && stored.isConstant()
+		return isEqual || added.isConstant() && stored.isConstant()
 	}
 
 	// Rotated logs share their first or last bucket. Each has only a part of its values then.

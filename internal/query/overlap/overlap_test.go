@@ -88,6 +88,72 @@ func TestCompare_FindsAnOverlapWithinAWideBucket(t *testing.T) {
 	wantVerdict(t, "the end of the file", true, newTestNode("a", a[300:], a[:700], nil, window.Hour))
 }
 
+// sample returns count values, one every step seconds from a time on.
+func sample(from, step int64, count int, next func() float64) (values []value) {
+	for i := range int64(count) {
+		values = append(values, value{from + i*step, next()})
+	}
+	return values
+}
+
+// Whole milliseconds are too few for one side to contain the other only after a repeat.
+func TestCompare_TellsOldExportsThatOverlapFromRotatedOnes(t *testing.T) {
+	r := rand.New(rand.NewPCG(7, 7))
+	next := func() float64 { return math.Floor(math.Exp(3 + r.NormFloat64()/2)) }
+	for range 5 {
+		from := r.Int64N(3600)
+		a, b := sample(from, 1, 7200, next), sample(from, 1, 3600, next)
+		for _, width := range []window.Width{600, window.Hour} {
+			f := func(what string, isRepeat bool, stored, added []value) {
+				t.Helper()
+				wantVerdict(t, fmt.Sprintf("%s, from %d in %v", what, from, width), isRepeat, newTestNode("a", stored, added, nil, width))
+			}
+			f("the later export", true, a[:3900], a[3600:])
+			f("the earlier export", true, a[3600:], a[:3900])
+			f("rotated", false, a[:3600], a[3600:])
+			f("rotated, in reverse", false, a[3600:], a[:3600])
+			f("another process", false, a[:3600], b)
+			f("a shorter process", false, a[:1800], b)
+		}
+	}
+}
+
+// The rate varies, so only the content can tell.
+func TestCompare_FindsStoredValuesThatBeginTheNewOnes(t *testing.T) {
+	r := rand.New(rand.NewPCG(7, 7))
+	next := func() float64 { return float64(r.IntN(8)) }
+	a := slices.Concat(sample(0, 1, 900, next), sample(900, 3, 900, next))
+	wantVerdict(t, "the same values", true, newTestNode("a", a[:705], a, nil, window.Hour))
+	wantVerdict(t, "other values", false, newTestNode("a", sample(0, 1, 705, next), a, nil, window.Hour))
+}
+
+func TestCompare_FindsCorrectionsInShortFiles(t *testing.T) {
+	r := rand.New(rand.NewPCG(7, 7))
+	f := func(what string, isRepeat bool, a []value, changes ...float64) {
+		t.Helper()
+		b := slices.Clone(a)
+		for i, x := range changes {
+			b[2+i*len(b)/2].x = x
+		}
+		for _, width := range []window.Width{window.TenSeconds, window.Hour} {
+			wantVerdict(t, fmt.Sprint(what, " in ", width), isRepeat, newTestNode("a", a, b, nil, width))
+		}
+	}
+
+	f("distinct values", true, []value{{8, 100}, {9, 200}, {10, 300}, {11, 400}, {12, 500}}, 350)
+	f("an outlier", true, sample(0, 1, 10, func() float64 { return float64(20 + r.IntN(3)) }), 35)
+	f("two of many", true, sample(0, 1, 100, func() float64 { return float64(r.IntN(8)) }), 9, 10)
+	f("a rare event of another sampler", false, sample(0, 1, 50, func() float64 { return 0 }), 1)
+}
+
+func TestCompare_ConstantValuesMayContinueOrAccompanyOthers(t *testing.T) {
+	a := sample(0, 10, 360, func() float64 { return 230 })
+	wantVerdict(t, "the next ten minutes", false, newTestNode("a", a[:60], a[60:120], nil, window.Hour))
+	wantVerdict(t, "the same ten minutes", true, newTestNode("a", a[:120], a[60:120], nil, window.Hour))
+	wantVerdict(t, "one of two growing logs", false, newTestNode("a", slices.Concat(a, a[:300]), a[300:], a[:300], window.TenSeconds))
+	wantVerdict(t, "grown by stored rows", true, newTestNode("a", a, a[300:], a[:300], window.TenSeconds))
+}
+
 func TestCompare_ConstantValuesAreSuspectUnlessRotatedOrKnown(t *testing.T) {
 	next := func() float64 { return 5 }
 	a := measure(10, next)

@@ -36,12 +36,17 @@ const (
 
 // compareWithStored returns an error if the new rows of a file repeat stored values, or if that cannot be checked.
 func (l *loader) compareWithStored(ctx context.Context, f *loadFile, tiers window.Tiers) error {
-	shared, err := l.fetchStoredTimes(ctx, f.plan.newRows.spans)
-	if err != nil || len(shared) == 0 {
+	stored, err := l.fetchStoredTimes(ctx, f.plan.newRows.spans)
+	if err != nil || len(stored) == 0 {
 		return explainFailedComparison(err)
 	}
-	valuesByNode, err := l.collectValues(ctx, f, shared, widthsOf(tiers))
+	valuesByNode, err := l.collectValues(ctx, f, stored, widthsOf(tiers))
 	if err != nil {
+		return err
+	}
+
+	shared := stored.hulls()
+	if err := l.compareWithKnown(ctx, f, shared, valuesByNode); err != nil {
 		return err
 	}
 
@@ -73,14 +78,20 @@ func (l *loader) newRequestWithValues(keys []nodeKey, shared spanByNode, valuesB
 	count := 0
 	for size := 0; count < min(len(keys), loadcheck.MaxNodes) && size < compareRequestBytes; count++ {
 		values := valuesByNode[keys[count]]
-		size += appendBuckets(&added, keys[count].node, &values.added)
-		size += appendBuckets(&known, keys[count].node, &values.known)
-		maps.Copy(metrics, values.metrics)
+		size += appendBuckets(&added, keys[count].node, &values.added.Series)
+		size += appendBuckets(&known, keys[count].node, &values.known.Series)
+		maps.Copy(metrics, values.added.metrics)
 	}
 
 	req := l.newCompareRequest(keys[:count], shared)
 	req.Added, req.Known = added, known
+
+	// The adjacent buckets show whether the stored values begin or end here.
+	req.From = max(req.GetFrom()-1, window.MinTime)
+	req.To = min(req.GetTo()+1, window.MaxTime)
+
 	if len(metrics) <= maxListedMetrics {
+		req.LabelHashes = loadcheck.HashLabels(metrics)
 		for metric := range metrics {
 			req.MetricHashes = append(req.MetricHashes, loadcheck.HashMetric(metric))
 		}
@@ -98,9 +109,9 @@ func appendBuckets(list *[]*dmtv1.BucketSketch, node string, s *overlap.Series) 
 	return size
 }
 
-// fetchStoredTimes returns the stored time of each node that has values within its span.
-func (l *loader) fetchStoredTimes(ctx context.Context, spans spanByNode) (spanByNode, error) {
-	stored := make(spanByNode)
+// fetchStoredTimes returns the stored times of each node that has values within its span.
+func (l *loader) fetchStoredTimes(ctx context.Context, spans spanByNode) (sharedTimes, error) {
+	stored := make(sharedTimes)
 	for _, keys := range spans.groupByName() {
 		if len(keys) > maxNodesToListAtOnce {
 			req := l.newCompareRequest(keys, spans)
@@ -122,7 +133,7 @@ func (l *loader) fetchStoredTimes(ctx context.Context, spans spanByNode) (spanBy
 			for _, s := range res.GetStored() {
 				key, span := nodeKey{keys[0].name, s.GetNode()}, loadcheck.PlaceOf(s).Span
 				if own, ok := spans[key]; ok && own.Overlaps(span) {
-					stored.extend(key, span)
+					stored.add(key, span)
 				}
 			}
 		}

@@ -6235,7 +6235,10 @@ type CompareLoadRequest struct {
 	Known []*BucketSketch `protobuf:"bytes,6,rep,name=known,proto3" json:"known,omitempty"`
 	// The metrics of the added values, each hashed like a series of PlanImportRequest with an empty node.
 	// They are also compared alone, because the other label sets can hide a repeat.
-	MetricHashes  []uint64 `protobuf:"fixed64,7,rep,packed,name=metric_hashes,json=metricHashes,proto3" json:"metric_hashes,omitempty"`
+	MetricHashes []uint64 `protobuf:"fixed64,7,rep,packed,name=metric_hashes,json=metricHashes,proto3" json:"metric_hashes,omitempty"`
+	// The labels that all those metrics have, hashed in the same way: each NAME, and NAME=VALUE for each
+	// of its values. A stored metric with another value is another series, and needs stronger evidence.
+	LabelHashes   []uint64 `protobuf:"fixed64,8,rep,packed,name=label_hashes,json=labelHashes,proto3" json:"label_hashes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6319,15 +6322,22 @@ func (x *CompareLoadRequest) GetMetricHashes() []uint64 {
 	return nil
 }
 
+func (x *CompareLoadRequest) GetLabelHashes() []uint64 {
+	if x != nil {
+		return x.LabelHashes
+	}
+	return nil
+}
+
 type CompareLoadResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// False if the name has no values in the span, on any node. Set only for a request without nodes.
 	MayHaveValues bool `protobuf:"varint,1,opt,name=may_have_values,json=mayHaveValues,proto3" json:"may_have_values,omitempty"`
-	// The time from the first to the last stored bucket of each node that has any. A gateway may list
-	// a node several times.
+	// The time from the first to the last stored bucket of each node, in each half of the span. A gateway
+	// lists those of every cluster.
 	Stored []*NodeSpan `protobuf:"bytes,2,rep,name=stored,proto3" json:"stored,omitempty"`
 	// The number of buckets with added and stored values. Among them, the number in which neither side
-	// contains the other, and the number in which both are alike.
+	// contains the other, and the number in which both are equal.
 	Shared     uint64 `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
 	Mismatched uint64 `protobuf:"varint,4,opt,name=mismatched,proto3" json:"mismatched,omitempty"`
 	Copies     uint64 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
@@ -6335,7 +6345,11 @@ type CompareLoadResponse struct {
 	Bits uint32    `protobuf:"varint,6,opt,name=bits,proto3" json:"bits,omitempty"`
 	Run  *NodeSpan `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
 	// Where buckets are alike.
-	Equal         *NodeSpan `protobuf:"bytes,8,opt,name=equal,proto3" json:"equal,omitempty"`
+	Equal *NodeSpan `protobuf:"bytes,8,opt,name=equal,proto3" json:"equal,omitempty"`
+	// The evidence that both sides are the same wherever they meet, in the unit of bits.
+	Likeness int32 `protobuf:"zigzag32,9,opt,name=likeness,proto3" json:"likeness,omitempty"`
+	// A bucket in which one side takes over from the other, and which has too many values for that.
+	Seam          *NodeSpan `protobuf:"bytes,10,opt,name=seam,proto3" json:"seam,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6422,6 +6436,20 @@ func (x *CompareLoadResponse) GetRun() *NodeSpan {
 func (x *CompareLoadResponse) GetEqual() *NodeSpan {
 	if x != nil {
 		return x.Equal
+	}
+	return nil
+}
+
+func (x *CompareLoadResponse) GetLikeness() int32 {
+	if x != nil {
+		return x.Likeness
+	}
+	return 0
+}
+
+func (x *CompareLoadResponse) GetSeam() *NodeSpan {
+	if x != nil {
+		return x.Seam
 	}
 	return nil
 }
@@ -16204,7 +16232,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x17\n" +
 	"\awidth_s\x18\x04 \x01(\rR\x06widthS\x12\x16\n" +
-	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xdf\x01\n" +
+	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\x82\x02\n" +
 	"\x12CompareLoadRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
@@ -16212,7 +16240,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12*\n" +
 	"\x05added\x18\x05 \x03(\v2\x14.dmt.v1.BucketSketchR\x05added\x12*\n" +
 	"\x05known\x18\x06 \x03(\v2\x14.dmt.v1.BucketSketchR\x05known\x12#\n" +
-	"\rmetric_hashes\x18\a \x03(\x06R\fmetricHashes\"\x97\x02\n" +
+	"\rmetric_hashes\x18\a \x03(\x06R\fmetricHashes\x12!\n" +
+	"\flabel_hashes\x18\b \x03(\x06R\vlabelHashes\"\xd9\x02\n" +
 	"\x13CompareLoadResponse\x12&\n" +
 	"\x0fmay_have_values\x18\x01 \x01(\bR\rmayHaveValues\x12(\n" +
 	"\x06stored\x18\x02 \x03(\v2\x10.dmt.v1.NodeSpanR\x06stored\x12\x16\n" +
@@ -16223,7 +16252,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06copies\x18\x05 \x01(\x04R\x06copies\x12\x12\n" +
 	"\x04bits\x18\x06 \x01(\rR\x04bits\x12\"\n" +
 	"\x03run\x18\a \x01(\v2\x10.dmt.v1.NodeSpanR\x03run\x12&\n" +
-	"\x05equal\x18\b \x01(\v2\x10.dmt.v1.NodeSpanR\x05equal\"B\n" +
+	"\x05equal\x18\b \x01(\v2\x10.dmt.v1.NodeSpanR\x05equal\x12\x1a\n" +
+	"\blikeness\x18\t \x01(\x11R\blikeness\x12$\n" +
+	"\x04seam\x18\n" +
+	" \x01(\v2\x10.dmt.v1.NodeSpanR\x04seam\"B\n" +
 	"\bNodeSpan\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
@@ -17481,279 +17513,280 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	77,  // 113: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
 	77,  // 114: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
 	77,  // 115: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
-	194, // 116: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 117: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 118: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 119: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	194, // 120: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	194, // 121: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	194, // 122: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 123: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 124: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 125: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	81,  // 126: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	194, // 127: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 128: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 129: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
-	87,  // 130: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	195, // 131: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 132: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	194, // 133: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	194, // 134: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	194, // 135: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	194, // 136: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 137: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	194, // 138: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	194, // 139: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 140: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	91,  // 141: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	91,  // 142: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	90,  // 143: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 144: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 145: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	195, // 146: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 147: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 148: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	195, // 149: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	172, // 150: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 151: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 152: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	91,  // 153: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	196, // 154: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	196, // 155: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	196, // 156: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	196, // 157: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	95,  // 158: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	94,  // 159: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	94,  // 160: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	98,  // 161: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	98,  // 162: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	195, // 163: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 164: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	96,  // 165: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	97,  // 166: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	195, // 167: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	172, // 168: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	194, // 169: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	194, // 170: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	194, // 171: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	194, // 172: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 173: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	194, // 174: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	187, // 175: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	188, // 176: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	98,  // 177: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	98,  // 178: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	189, // 179: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	190, // 180: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	98,  // 181: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	98,  // 182: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	99,  // 183: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	99,  // 184: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 185: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	194, // 186: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	111, // 187: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	112, // 188: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	109, // 189: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	110, // 190: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	108, // 191: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	194, // 192: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	107, // 193: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	102, // 194: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	103, // 195: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	101, // 196: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	106, // 197: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	194, // 198: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	191, // 199: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	112, // 200: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	121, // 201: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	194, // 202: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	194, // 203: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	194, // 204: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	121, // 205: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	127, // 206: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	138, // 207: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	133, // 208: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	133, // 209: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	133, // 210: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	137, // 211: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	194, // 212: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	194, // 213: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	194, // 214: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 215: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	194, // 216: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 217: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	194, // 218: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	194, // 219: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	112, // 220: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	147, // 221: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	148, // 222: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	153, // 223: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	154, // 224: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	194, // 225: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	157, // 226: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	158, // 227: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	194, // 228: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	111, // 229: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 230: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	194, // 231: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	194, // 232: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	196, // 233: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	196, // 234: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	161, // 235: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 236: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 237: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	196, // 238: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	196, // 239: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	166, // 240: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	165, // 241: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	166, // 242: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	165, // 243: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	192, // 244: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	166, // 245: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	108, // 246: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	166, // 247: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	172, // 248: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	173, // 249: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	176, // 250: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	177, // 251: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	195, // 252: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 253: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	194, // 254: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	176, // 255: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	194, // 256: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	184, // 257: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	194, // 258: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 259: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	195, // 260: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 261: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	195, // 262: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	182, // 263: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	195, // 264: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	194, // 265: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	183, // 266: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	183, // 267: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	193, // 268: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	194, // 269: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	194, // 270: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	194, // 271: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	185, // 272: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	185, // 273: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 274: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 275: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	194, // 276: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	194, // 277: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 278: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 279: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 280: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 281: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 282: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 283: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 284: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 285: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 286: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 287: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 288: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 289: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 290: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 291: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 292: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 293: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	174, // 294: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 295: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 296: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 297: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 298: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 299: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 300: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 301: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	180, // 302: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	100, // 303: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	113, // 304: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	115, // 305: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	117, // 306: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	130, // 307: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	131, // 308: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	134, // 309: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	135, // 310: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	139, // 311: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	141, // 312: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	142, // 313: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	119, // 314: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	122, // 315: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	123, // 316: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	143, // 317: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	145, // 318: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 319: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	155, // 320: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	149, // 321: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	151, // 322: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	163, // 323: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	167, // 324: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	169, // 325: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 326: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	162, // 327: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	125, // 328: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	128, // 329: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	178, // 330: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 331: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 332: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 333: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 334: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 335: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 336: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 337: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 338: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 339: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 340: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 341: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 342: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 343: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 344: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 345: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	175, // 346: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 347: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 348: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 349: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 350: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 351: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 352: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 353: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	181, // 354: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	101, // 355: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	114, // 356: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	116, // 357: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	118, // 358: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	132, // 359: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	132, // 360: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	136, // 361: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	136, // 362: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	140, // 363: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	140, // 364: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	140, // 365: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	120, // 366: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	121, // 367: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	124, // 368: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	144, // 369: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	146, // 370: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 371: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	156, // 372: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	150, // 373: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	152, // 374: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	164, // 375: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	168, // 376: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	170, // 377: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 378: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	147, // 379: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	126, // 380: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	129, // 381: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	179, // 382: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 383: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	332, // [332:384] is the sub-list for method output_type
-	280, // [280:332] is the sub-list for method input_type
-	280, // [280:280] is the sub-list for extension type_name
-	280, // [280:280] is the sub-list for extension extendee
-	0,   // [0:280] is the sub-list for field type_name
+	77,  // 116: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
+	194, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 119: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 120: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	194, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	194, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	194, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 125: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 126: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	81,  // 127: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	194, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 130: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
+	87,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	195, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	194, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	194, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	194, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	194, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	194, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	194, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	91,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	91,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	90,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	195, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	195, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	172, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 152: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 153: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	91,  // 154: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	196, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	196, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	196, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	196, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	95,  // 159: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	94,  // 160: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	94,  // 161: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	98,  // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	98,  // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	195, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	96,  // 166: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	97,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	195, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	172, // 169: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	194, // 170: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	194, // 171: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	194, // 172: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	194, // 173: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 174: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	194, // 175: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	187, // 176: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	188, // 177: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	98,  // 178: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	98,  // 179: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	189, // 180: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	190, // 181: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	98,  // 182: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	98,  // 183: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	99,  // 184: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	99,  // 185: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 186: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	194, // 187: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	111, // 188: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	112, // 189: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	109, // 190: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	110, // 191: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	108, // 192: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	194, // 193: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	107, // 194: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	102, // 195: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	103, // 196: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	101, // 197: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	106, // 198: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	194, // 199: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	191, // 200: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	112, // 201: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	121, // 202: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	194, // 203: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	194, // 204: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	194, // 205: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	121, // 206: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	127, // 207: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	138, // 208: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	133, // 209: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	133, // 210: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	133, // 211: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	137, // 212: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	194, // 213: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	194, // 214: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	194, // 215: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 216: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	194, // 217: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 218: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	194, // 219: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	194, // 220: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	112, // 221: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	147, // 222: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	148, // 223: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	153, // 224: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	154, // 225: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	194, // 226: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	157, // 227: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	158, // 228: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	194, // 229: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	111, // 230: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 231: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	194, // 232: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	194, // 233: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	196, // 234: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	196, // 235: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	161, // 236: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 237: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 238: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	196, // 239: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	196, // 240: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	166, // 241: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	165, // 242: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	166, // 243: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	165, // 244: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	192, // 245: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	166, // 246: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	108, // 247: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	166, // 248: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	172, // 249: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	173, // 250: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	176, // 251: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	177, // 252: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	195, // 253: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 254: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	194, // 255: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	176, // 256: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	194, // 257: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	184, // 258: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	194, // 259: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 260: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	195, // 261: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 262: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	195, // 263: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	182, // 264: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	195, // 265: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	194, // 266: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	183, // 267: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	183, // 268: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	193, // 269: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	194, // 270: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	194, // 271: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	194, // 272: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	185, // 273: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	185, // 274: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 275: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 276: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	194, // 277: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	194, // 278: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 279: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 280: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 281: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 282: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 283: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 284: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 285: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 286: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 287: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 288: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 289: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 290: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 291: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 292: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 293: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 294: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	174, // 295: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 296: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 297: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 298: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 299: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 300: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 301: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 302: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	180, // 303: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	100, // 304: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	113, // 305: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	115, // 306: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	117, // 307: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	130, // 308: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	131, // 309: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	134, // 310: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	135, // 311: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	139, // 312: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	141, // 313: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	142, // 314: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	119, // 315: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	122, // 316: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	123, // 317: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	143, // 318: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	145, // 319: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 320: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	155, // 321: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	149, // 322: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	151, // 323: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	163, // 324: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	167, // 325: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	169, // 326: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 327: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	162, // 328: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	125, // 329: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	128, // 330: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	178, // 331: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 332: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 333: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 334: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 335: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 336: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 337: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 338: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 339: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 340: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 341: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 342: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 343: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 344: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 345: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 346: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	175, // 347: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 348: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 349: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 350: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 351: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 352: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 353: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 354: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	181, // 355: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	101, // 356: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	114, // 357: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	116, // 358: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	118, // 359: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	132, // 360: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	132, // 361: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	136, // 362: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	136, // 363: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	140, // 364: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	140, // 365: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	140, // 366: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	120, // 367: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	121, // 368: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	124, // 369: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	144, // 370: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	146, // 371: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 372: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	156, // 373: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	150, // 374: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	152, // 375: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	164, // 376: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	168, // 377: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	170, // 378: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 379: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	147, // 380: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	126, // 381: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	129, // 382: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	179, // 383: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 384: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	333, // [333:385] is the sub-list for method output_type
+	281, // [281:333] is the sub-list for method input_type
+	281, // [281:281] is the sub-list for extension type_name
+	281, // [281:281] is the sub-list for extension extendee
+	0,   // [0:281] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
