@@ -80,13 +80,34 @@ func TestLoad_RefusesAPartlyDeletedFile(t *testing.T) {
 
 	o.load("m", 900, "", first)
 	o.run("delete", "m", "--node", "a", "--yes")
-	o.load("m", 0, "lacks at least 600 of the 900 values", first)
-	o.load("m", 0, "lacks at least 600 of the 900 values", grown, "--allow-overlap")
+	o.load("m", 0, "lacks some of the rows", first)
+	o.load("m", 0, "lacks some of the rows", grown, "--allow-overlap")
 	o.load("m", 300, "", grown, "--judge-new-rows")
 
 	o.run("delete", "m", "--node", "b", "--yes")
 	o.load("m", 1200, "", grown, "--again")
 	o.load("m", 0, "", grown)
+
+	from, _, _ := strings.Cut(a[200], ",")
+	to, _, _ := strings.Cut(a[210], ",")
+	o.run("delete", "m", "--node", "a", "--from", from, "--to", to, "--yes")
+	o.load("m", 0, "lacks some of the rows", grown)
+}
+
+func TestLoad_OtherValuesDoNotPassForDeletedOnes(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := overlapTest{t: t, addr: addr}
+	file, other := o.file(randomRows("a", time.Hour, 1)), o.file(randomRows("a", time.Hour, 2))
+
+	o.load(`m{job="a"}`, 600, "", file)
+	o.load(`m{job="b"}`, 600, "", other)
+	o.run("delete", `m{job="a"}`, "--yes")
+	o.load(`m{job="a"}`, 600, "", file)
+
+	o.run("delete", `m{job="a"}`, "--yes")
+	o.load(`m{job="a"}`, 600, "", o.file(randomRows("a", time.Hour, 3)))
+	o.load(`m{job="a"}`, 0, "lacks some of the rows", file)
 }
 
 func TestLoad_ExpiredRowsAreNotMissing(t *testing.T) {

@@ -53,6 +53,13 @@ func Answer(req *dmtv1.CompareLoadRequest, read Source) (*dmtv1.CompareLoadRespo
 
 	res := new(dmtv1.CompareLoadResponse)
 	setResult(res, c.result())
+
+	scope := ownScope
+	if len(c.ownMetrics) == 0 {
+		scope = fullScope
+	}
+	res.MayHaveAdded, res.HasAllAdded = overlap.FindAdded(c.nodesByScope[scope])
+
 	for i, halves := range c.storedSpans {
 		for _, span := range halves {
 			if !span.IsAll() {

@@ -12,7 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
+	"github.com/distributed-median-tracker/dmt/internal/query/overlap"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // The IDs of a load outlive a delete of its values. So a load looks for the rows that it is about to skip. If the
@@ -29,10 +31,14 @@ const (
 
 	// maxReloads is the number of those IDs. Further loads of the same rows in a week cannot be resumed.
 	maxReloads = 16
+
+	// maxCensusBins bounds the traffic with which a load looks for a file's rows. With fewer bins, the buckets get
+	// wider, and other values of a series hide a short delete more often.
+	maxCensusBins = 1 << 13
 )
 
-// census says how many of the values that earlier loads have sent are stored. It leaves out expired rows.
-type census struct{ sent, stored uint64 }
+// census says whether the values that earlier loads have sent are stored. It leaves out expired rows.
+type census struct{ mayHaveSome, lacksSome bool }
 
 // planForDeletedRows changes the plan of a file if the cluster lacks rows of the earlier loads.
 func (l *loader) planForDeletedRows(ctx context.Context, f *loadFile, tiers window.Tiers) error {
@@ -43,11 +49,8 @@ func (l *loader) planForDeletedRows(ctx context.Context, f *loadFile, tiers wind
 	}
 
 	c, err := l.takeCensus(ctx, f, tiers)
-	if c.stored > 0 && l.clusterHasNoValuesInRange(ctx, f) {
-		c.stored = 0 // the values belong to other label sets
-	}
 	switch {
-	case err == nil && c.stored == c.sent:
+	case err == nil && !c.lacksSome:
 		return nil
 	case err != nil && !l.args.allowOverlap:
 		return explainFailedComparison(err)
@@ -55,7 +58,7 @@ func (l *loader) planForDeletedRows(ctx context.Context, f *loadFile, tiers wind
 		return ctx.Err() // --allow-overlap does without the census
 	}
 
-	if c.stored > 0 {
+	if c.mayHaveSome {
 		f.plan.mayLackRows = true
 		return nil
 	}
@@ -140,12 +143,11 @@ func planReload(f *loadFile, id [16]byte) loadPlan {
 // refuseMissingRows returns an error if the cluster lacks rows of the earlier loads, all of which must be finished.
 func (l *loader) refuseMissingRows(ctx context.Context, f *loadFile, tiers window.Tiers, say func(string, ...any)) error {
 	c, err := l.takeCensus(ctx, f, tiers)
-	if err != nil || c.stored == c.sent {
+	if err != nil || !c.lacksSome {
 		return err
 	}
 
-	text := fmt.Sprintf("the cluster lacks at least %s of the %s that were loaded before, as after a delete",
-		cli.WithThousands(c.sent-c.stored), cli.Count(c.sent, "value"))
+	const text = "the cluster lacks some of the rows that were loaded before, as after a delete"
 	if l.args.judgeNew {
 		say("%s: %s", f.name, text)
 		return nil
@@ -174,24 +176,61 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 	}
 
 	spans := make(spanByNode)
-	err = eachEarlierRow(func(r *datafile.Row) {
-		spans.extend(keyOf(r), spanOf(r))
-		c.sent += r.ValueCount()
-	})
-	if err != nil {
-		return c, err
+	if err := eachEarlierRow(func(r *datafile.Row) { spans.extend(keyOf(r), spanOf(r)) }); err != nil {
+		return census{}, err
 	}
 	stored, err := l.fetchStoredTimes(ctx, spans)
-	if err != nil || len(stored) == 0 {
-		return c, err
+	if err != nil {
+		return census{}, err
+	}
+	if len(stored) == 0 {
+		return census{lacksSome: len(spans) > 0}, nil
 	}
 
+	valuesByNode := make(map[nodeKey]*nodeValues)
+	for key := range spans {
+		series := overlap.Series{Widths: widthsOf(tiers), MaxBins: maxCensusBins / len(spans)}
+		valuesByNode[key] = &nodeValues{added: rowValues{Series: series, metrics: make(map[string]bool)}}
+	}
 	err = eachEarlierRow(func(r *datafile.Row) {
-		if _, ok := stored[keyOf(r)]; ok {
-			c.stored += r.ValueCount()
+		values := &valuesByNode[keyOf(r)].added
+		if len(values.metrics) <= maxListedMetrics {
+			values.metrics[l.metricOf(r)] = true
 		}
+		values.Add(spanOf(r), func(s *sketch.Sketch) {
+			if r.Exported != nil {
+				s.Merge(r.Exported.Sketch)
+			} else {
+				addRowToSketch(s, *r)
+			}
+		})
 	})
-	return c, err
+	if err != nil {
+		return census{}, err
+	}
+
+	for _, keys := range spans.groupByName() {
+		for len(keys) > 0 {
+			req := l.newRequestWithValues(keys, spans, valuesByNode)
+
+			// The adjacent buckets have other values.
+			exact := l.newCompareRequest(keys[:len(req.GetNodes())], spans)
+			req.From, req.To = exact.GetFrom(), exact.GetTo()
+
+			res, err := l.callCompareLoad(ctx, req)
+			if errors.Is(err, errTooOld) {
+				return census{mayHaveSome: true, lacksSome: len(stored) < len(spans)}, nil
+			}
+			if err != nil {
+				return census{}, err
+			}
+
+			c.mayHaveSome = c.mayHaveSome || res.GetMayHaveAdded()
+			c.lacksSome = c.lacksSome || !res.GetHasAllAdded()
+			keys = keys[len(req.GetNodes()):]
+		}
+	}
+	return c, nil
 }
 
 // fetchRetentionFilter returns a function that reports whether the cluster should still have a row.

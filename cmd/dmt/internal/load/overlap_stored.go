@@ -226,9 +226,10 @@ func mayHideValues(r client.QuarantineInfo, q window.Query) bool {
 	return r.Metric.Name() == q.Metric.Name() && !r.Release && r.Ended.IsZero() && !isOutside
 }
 
+var errTooOld = errors.New("only upgraded members and gateways can compare values for a token that may not read")
+
 // fetchStoredRuns answers a request without values, for a token that may only write.
 func (l *loader) fetchStoredRuns(ctx context.Context, req *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error) {
-	errTooOld := errors.New("only upgraded members and gateways can compare values for a token that may not read")
 	if len(req.GetAdded()) > 0 {
 		return nil, errTooOld
 	}

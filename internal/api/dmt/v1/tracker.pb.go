@@ -6349,7 +6349,11 @@ type CompareLoadResponse struct {
 	// The evidence that both sides are the same wherever they meet, in the unit of bits.
 	Likeness int32 `protobuf:"zigzag32,9,opt,name=likeness,proto3" json:"likeness,omitempty"`
 	// A bucket in which one side takes over from the other, and which has too many values for that.
-	Seam          *NodeSpan `protobuf:"bytes,10,opt,name=seam,proto3" json:"seam,omitempty"`
+	Seam *NodeSpan `protobuf:"bytes,10,opt,name=seam,proto3" json:"seam,omitempty"`
+	// Whether the metrics of the request have values in any bucket of the added ones, and whether they
+	// have all of those. A gateway answers for the cluster that receives its writes.
+	MayHaveAdded  bool `protobuf:"varint,11,opt,name=may_have_added,json=mayHaveAdded,proto3" json:"may_have_added,omitempty"`
+	HasAllAdded   bool `protobuf:"varint,12,opt,name=has_all_added,json=hasAllAdded,proto3" json:"has_all_added,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6452,6 +6456,20 @@ func (x *CompareLoadResponse) GetSeam() *NodeSpan {
 		return x.Seam
 	}
 	return nil
+}
+
+func (x *CompareLoadResponse) GetMayHaveAdded() bool {
+	if x != nil {
+		return x.MayHaveAdded
+	}
+	return false
+}
+
+func (x *CompareLoadResponse) GetHasAllAdded() bool {
+	if x != nil {
+		return x.HasAllAdded
+	}
+	return false
 }
 
 // NodeSpan is a span on one node, in Unix seconds.
@@ -16241,7 +16259,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05added\x18\x05 \x03(\v2\x14.dmt.v1.BucketSketchR\x05added\x12*\n" +
 	"\x05known\x18\x06 \x03(\v2\x14.dmt.v1.BucketSketchR\x05known\x12#\n" +
 	"\rmetric_hashes\x18\a \x03(\x06R\fmetricHashes\x12!\n" +
-	"\flabel_hashes\x18\b \x03(\x06R\vlabelHashes\"\xd9\x02\n" +
+	"\flabel_hashes\x18\b \x03(\x06R\vlabelHashes\"\xa3\x03\n" +
 	"\x13CompareLoadResponse\x12&\n" +
 	"\x0fmay_have_values\x18\x01 \x01(\bR\rmayHaveValues\x12(\n" +
 	"\x06stored\x18\x02 \x03(\v2\x10.dmt.v1.NodeSpanR\x06stored\x12\x16\n" +
@@ -16255,7 +16273,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05equal\x18\b \x01(\v2\x10.dmt.v1.NodeSpanR\x05equal\x12\x1a\n" +
 	"\blikeness\x18\t \x01(\x11R\blikeness\x12$\n" +
 	"\x04seam\x18\n" +
-	" \x01(\v2\x10.dmt.v1.NodeSpanR\x04seam\"B\n" +
+	" \x01(\v2\x10.dmt.v1.NodeSpanR\x04seam\x12$\n" +
+	"\x0emay_have_added\x18\v \x01(\bR\fmayHaveAdded\x12\"\n" +
+	"\rhas_all_added\x18\f \x01(\bR\vhasAllAdded\"B\n" +
 	"\bNodeSpan\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
