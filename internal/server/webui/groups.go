@@ -27,9 +27,6 @@ const (
 
 	// nodeLabel stands for the node among the group-by labels.
 	nodeLabel = "node"
-
-	// unitLabel is the short name of window.UnitLabel.
-	unitLabel = "unit"
 )
 
 // group is the result of one group, with the unit of its values.
