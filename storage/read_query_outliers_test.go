@@ -49,7 +49,7 @@ func (m *tierModel) nodeSketches(q window.Query) (ids []string, parts []*sketch.
 
 // outliers runs an outlier query and compares it with the model.
 func (m *tierMachine) outliers(q window.Query) {
-	q = window.Query{Metric: q.Metric, Span: q.Span, Nodes: q.Nodes, Exclude: q.Exclude, Quarantined: q.Quarantined, Read: q.Read}
+	q = window.Query{Metric: q.Metric, Span: q.Span, Nodes: q.Nodes, Exclude: q.Exclude, Read: q.Read}
 	o, err := window.OutliersQuery{Query: q, Top: 3, MinCount: rapid.Uint64Range(0, 5).Draw(m.t, "min count")}.Check(epoch, window.TenSeconds)
 	if err != nil {
 		m.t.Fatal(err)

@@ -325,21 +325,15 @@ func unitsIn(facts []modelDelta, span window.Span) []string {
 	return slices.Sorted(maps.Keys(units))
 }
 
-// mixedUnits returns the conflicting units within a group in a span.
-func mixedUnits(groups map[string][]modelDelta, span window.Span) []string {
-	mixed := make(map[string]bool)
+// mixedUnits returns the units of the groups that have several in a span.
+func mixedUnits(groups map[string][]modelDelta, span window.Span) (mixed []string) {
 	for _, facts := range groups {
-		units := make(map[string]bool)
-		for _, f := range facts {
-			if u := window.Metric(f.metric).Unit(); u != "" && span.Contains(f.start) {
-				units[u] = true
-			}
-		}
-		if len(units) > 1 {
-			maps.Copy(mixed, units)
+		if units := unitsIn(facts, span); len(units) > 1 {
+			mixed = append(mixed, units...)
 		}
 	}
-	return slices.Sorted(maps.Keys(mixed))
+	slices.Sort(mixed)
+	return slices.Compact(mixed)
 }
 
 // windows computes the result of every window of a query with a range.

@@ -53,7 +53,7 @@ docs/querying.md describes the JSON output.`,
   dmt diff latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --base-from 2026-11-22T10:00Z --base-to 2026-11-22T11:00Z
   dmt diff latency_us --period 2026-11 --hours 'Mon-Fri 09:00-17:00' -q p99
   dmt diff latency_us --node web-1 --base-node web-2 -q 0.99
-  dmt diff latency_us rtt_ms -o json`,
+  dmt diff latency_us rtt_us -o json`,
 		Args: oneOrTwoMetrics,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.current.Metric, a.base.Metric = args[0], args[len(args)-1]

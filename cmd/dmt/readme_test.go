@@ -256,6 +256,8 @@ func TestExamples_Work(t *testing.T) {
 	now := time.Now().UTC()
 	run("dmt add latency_us 1 --node web-2 --at " + now.AddDate(0, 0, -now.Day()).Format(time.RFC3339)) // for --period last-month
 	run("dmt add rtt_ms 1 --node web-1")
+	run("dmt add rtt_us 1 --node web-1")
+	run(`dmt add 'latency_us{status="200"}' 1 --node web-1`)
 	run(`dmt add 'latency_us{route="/cart/pay",method="GET"}' 1 --node web-1`)
 	run(`for age in 15m 65m; do dmt add 'latency_us{route="/cart/pay",method="GET"}' 1 --node web-1 --at $age || exit; done`)
 	// Long-running commands are covered by scripts; here they are only parsed.

@@ -118,7 +118,7 @@ func TestRead_AnyRecordsOfSlog(t *testing.T) {
 			}
 		}
 
-		got, form, err := readAll(strings.NewReader(log.String()), Options{Metric: "m_ns", ValueColumn: "req.took"})
+		got, form, err := readAll(strings.NewReader(log.String()), Options{Metric: "m_ns", ValueColumn: "req.took", LabelColumns: []string{"none"}})
 		if err != nil || !slices.Equal(got, want) {
 			t.Fatalf("%s(%s) gives\n%q, %v; want\n%q", log.String(), form, got, err, want)
 		}
