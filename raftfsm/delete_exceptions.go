@@ -128,7 +128,7 @@ func (f *labelSetFinder) exists(nodes []string, conditions ...string) bool {
 	return slices.ContainsFunc(matches, func(m window.NodeMatch) bool { return m.Count > 0 })
 }
 
-// explainAbsence tells why no label set meets a condition on a label, and what to do.
+// explainAbsence returns the cause and the remedy if no label set meets a condition on a label.
 func (f *labelSetFinder) explainAbsence(label, condition string) string {
 	switch {
 	case slices.Contains(f.labels, label) || slices.Contains(f.labels, window.ResourcePrefix+label):
@@ -140,7 +140,7 @@ func (f *labelSetFinder) explainAbsence(label, condition string) string {
 }
 
 // isException reports whether a condition selects values that it does not name. The conditions that ask only whether
-// the label is present, and the one that matches everything, say what they mean.
+// the label is present, and the one that matches everything, are explicit.
 func isException(c window.Condition) bool {
 	switch test := strings.TrimPrefix(c.String(), c.Label()); test {
 	case `=""`, `=~""`, `!=""`, `!~""`, `!~".+"`, `=~".*"`:

@@ -98,7 +98,12 @@ func (f *coarseningFinder) coarsensValues(ctx context.Context, db *DB, taken win
 		return visible.coarsensMetric && (visible.hasOtherValues || f.isQuarantine && f.nodes.All()), err
 	}
 
-	// If the quarantined values are coarse already, their quarantine has caused the loss.
+	if visible.hasOtherValuesInSelector {
+		return true, nil
+	}
+
+	// Label sets outside the selector keep their rows. If the quarantined values are coarse already, their quarantine
+	// has accepted the effect on merged queries.
 	quarantined, err := f.examine(ctx, db, taken, tier, true)
 	return quarantined.coarsensMetric && visible.hasOtherValues, err
 }
@@ -106,7 +111,8 @@ func (f *coarseningFinder) coarsensValues(ctx context.Context, db *DB, taken win
 // fineValues describes the values of a name that have fine buckets in a span.
 type fineValues struct {
 	coarsensMetric bool // the command takes some from a metric that keeps values, or regains them
-	hasOtherValues bool
+
+	hasOtherValues, hasOtherValuesInSelector bool
 }
 
 // examine reads the visible or the quarantined metrics. It covers all label sets of the name, because a query of
@@ -135,14 +141,16 @@ func (f *coarseningFinder) examine(ctx context.Context, db *DB, taken window.Spa
 		}
 
 		// A metric that loses all its values for good no longer limits the resolution of the others.
-		isSelected := quarantined == f.isRelease && f.selector.Match(m.nameWithLabels())
+		isInSelector := f.selector.Match(m.nameWithLabels())
 		losesFineValues, keepsValues := false, f.isQuarantine || f.isRelease
 		err = v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
-			if isSelected && nodes.has(node) {
+			if isInSelector && quarantined == f.isRelease && nodes.has(node) {
 				losesFineValues = losesFineValues || spanset.Overlaps(fine, values)
 				keepsValues = keepsValues || f.Span.Intersect(values) != values
 			} else {
-				found.hasOtherValues = found.hasOtherValues || spanset.Overlaps(fine, values)
+				isFine := spanset.Overlaps(fine, values)
+				found.hasOtherValues = found.hasOtherValues || isFine
+				found.hasOtherValuesInSelector = found.hasOtherValuesInSelector || isFine && isInSelector
 				keepsValues = true
 			}
 		})

@@ -106,10 +106,11 @@ func TestRemoval_CoarsensOnlyWithConsent(t *testing.T) {
 		m.expect("Delete", ofWeb2(`c{pod="2"}`)+`,"to":"50d","align":"outward"`, rejected)
 		m.expect("PlanRemoval", `"delete":true,"request":{`+ofWeb2("c{*}")+`}`, `"lost":[]`)
 
-		// Its release would limit them again, so the quarantine needs the consent, and the release no second one.
+		// Its release would limit them again, so the quarantine needs the consent. A release needs it only for its own selector.
 		m.expect("Quarantine", ofWeb2("c{*}"), rejected)
 		m.expect("Quarantine", ofWeb2("c{*}")+consent, `"values":"2"`)
-		m.expect("Quarantine", ofWeb2("c{*}")+`,"release":true`, `"values":"2"`)
+		m.expect("Quarantine", ofWeb2("c{*}")+`,"release":true`, rejected)
+		m.expect("Quarantine", ofWeb2(`c{pod="2"}`)+`,"release":true`, `"values":"2"`)
 
 		// Values age in a quarantine.
 		m.expect("Quarantine", ofWeb2("d"), `"values":"0"`)

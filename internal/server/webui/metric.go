@@ -290,6 +290,24 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	}
 	v.Explain = offerExplanation(explained, span, marked)
 
+	if err := ui.fillTables(ctx, v, form, g, marked, compare); err != nil {
+		return err
+	}
+
+	lines, err := ui.queryLines(ctx, form, v.statistic, g, v.Groups)
+	if err != nil {
+		return err
+	}
+	v.drawGraphs(g, lines, marked)
+	ui.fillWeek(ctx, v, form)
+
+	v.throttleAutoRefresh(time.Since(began))
+	return nil
+}
+
+// fillTables fills in the groups, and the summary unless the values have different units. The tables cover the marked
+// span, or else the window.
+func (ui *UI) fillTables(ctx context.Context, v *metricView, form url.Values, g metricGraphs, marked window.Span, compare bool) (err error) {
 	tableQuery := queryFromForm(form)
 	if !marked.Empty() {
 		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
@@ -322,15 +340,6 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if v.Compared != nil {
 		v.Compared.Warnings = v.filterNewWidening(v.Compared.Warnings)
 	}
-
-	lines, err := ui.queryLines(ctx, form, v.statistic, g, v.Groups)
-	if err != nil {
-		return err
-	}
-	v.drawGraphs(g, lines, marked)
-	ui.fillWeek(ctx, v, form)
-
-	v.throttleAutoRefresh(time.Since(began))
 	return nil
 }
 
