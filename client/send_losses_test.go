@@ -194,6 +194,7 @@ func TestLossReport_GeneratedNamesLeaveRoomForOtherLosses(t *testing.T) {
 	}
 	f(api.ReasonTooManySeries)
 	f(api.ReasonBadMetric)
+	f(api.ReasonBadLine)
 }
 
 func TestLossReport_OfADamagedSpoolNamesANode(t *testing.T) {

@@ -20,6 +20,12 @@ const MaxLossReports = 2048
 // ReasonTooManySeries is the reason of the rows for new metrics beyond a limit.
 const ReasonTooManySeries = "too_many_series"
 
+// Reasons of the rows for the input that an agent has lost before it could record it.
+const (
+	ReasonBadLine       = "bad_line"
+	ReasonKernelDropped = "kernel_dropped"
+)
+
 // Reasons of the rows for values that a node with a wrong clock has sent.
 const (
 	ReasonClockAhead  = "clock_ahead"
@@ -37,10 +43,10 @@ func IsNodeLoss(kind, reason string) bool {
 	return kind == outcome.Dropped.String() || reason == ReasonCorruptSketch
 }
 
-// IsRejectedName reports whether a node has lost values because it rejected their metric. A program that generates
-// names causes any number of such losses, so they must not take the room of the other reasons.
+// IsRejectedName reports whether a node has lost values because it rejected their metric or line. A program that
+// generates names causes any number of such losses, so they must not take the room of the other reasons.
 func IsRejectedName(reason string) bool {
-	return reason == ReasonTooManySeries || reason == ReasonBadMetric
+	return reason == ReasonTooManySeries || reason == ReasonBadMetric || reason == ReasonBadLine
 }
 
 // IsProblem reports whether a row's points make query results wrong or doubtful.

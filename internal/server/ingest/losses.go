@@ -24,6 +24,8 @@ var remedyByNodeLoss = map[string]string{
 	"closed":                      "the program added values after it had closed their recorder or tracker",
 	"damaged_spool":               "the node's spool was partly unreadable; check its disk",
 	api.ReasonTooManySeries:       "the agent has reached --max-series; raise it, or send fewer label sets",
+	api.ReasonBadLine:             "the agent has received invalid lines; its log quotes them with the cause",
+	api.ReasonKernelDropped:       "the agent's receive buffer was full, so datagrams were dropped; its log has the remedy",
 	api.ReasonBadMetric:           "the program uses an invalid metric name or label",
 	api.ReasonBadNode:             "the program uses an invalid node ID",
 	api.ReasonNotFinite:           "the program added NaN or an infinity",
