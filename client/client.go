@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"sync"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -70,12 +69,12 @@ type Options struct {
 	MaxPendingBytes int64
 
 	// MaxMetrics bounds the number of distinct metrics (name and labels) that the client's
-	// recorders may use in its lifetime. The default is 10,000, far below a cluster's limit for
-	// all clients. A negative value means no limit.
+	// recorders have in use. A metric is in use for up to a minute after its last value. The default
+	// is 10,000. A negative value means no limit.
 	//
-	// Beyond the limit, a new metric keeps its name, but its labels are replaced by
-	// overflow="true". The client logs a warning. The usual cause is a label that holds a path or
-	// an ID.
+	// At the limit, a new metric keeps its name, but its labels are replaced by overflow="true".
+	// The client logs a warning. The usual cause is a label that holds a path or an ID. The limit
+	// never affects a Handle that the program has kept.
 	MaxMetrics int
 
 	// Spool is a directory that keeps unacknowledged sketches across restarts; see
@@ -169,17 +168,15 @@ type Client struct {
 	// No further lock is acquired while one of the following is held:
 	//
 	//   - flushedLocalValues.mu, which is acquired after Handle.mu
-	//   - Recorder.mu or burstDetector.mu, which are acquired after sender.drainMu
+	//   - Recorder.mu, which is acquired after sender.drainMu or Handle.mu
+	//   - burstDetector.mu or metricTable.mu, which are acquired after sender.drainMu
 	//
-	// The remaining mutexes, such as metricsMu and memberList.mu, are never nested.
+	// The remaining mutexes, such as Vec.mu and memberList.mu, are never nested.
 
 	options Options
 	log     *slog.Logger
 	conn    *clusterConn
 	sender  *sender
-
-	metricsMu   sync.Mutex                 // guards usedMetrics
-	usedMetrics map[window.Metric]struct{} // all metrics used so far, for Options.MaxMetrics
 
 	includesHints bool // see clienthook.Client.IncludeHints
 }
@@ -207,11 +204,10 @@ func New(addrs []string, o Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{
-		options:     o,
-		log:         o.Logger,
-		conn:        conn,
-		sender:      newSender(conn, o),
-		usedMetrics: make(map[window.Metric]struct{}),
+		options: o,
+		log:     o.Logger,
+		conn:    conn,
+		sender:  newSender(conn, o),
 	}
 	if o.Spool != "" {
 		if err := c.sender.openSpool(o.Spool, false); err != nil {

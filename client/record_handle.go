@@ -22,6 +22,8 @@ const tallyThreshold = 4096
 // Handle records the values of one metric on one node. It is safe for concurrent use. Recording does
 // not allocate once the handle's sketch covers the range of the values.
 //
+// A handle may be kept for any time. While it is idle, it does not count towards Options.MaxMetrics.
+//
 // At high rates AddInt is lock-free, so goroutines that record different values do not block each
 // other. Each value lands in exactly one bucket, even if the bucket ends concurrently.
 //
@@ -37,7 +39,7 @@ type Handle struct {
 	// Tally then fails, and AddInt falls back to the lock.
 	lockFreeCounters atomic.Pointer[sketch.Tally]
 
-	mu                  sync.Mutex // guards the fields below, up to sketchReleased
+	mu                  sync.Mutex // guards the fields below, up to lastUsedBucket
 	currentBucketValues sketch.Recorder
 	// number of AddInt calls in the current bucket that took the lock; at tallyThreshold, the
 	// handle switches to lock-free counters
@@ -55,6 +57,10 @@ type Handle struct {
 	rejectErr      *RefusedError
 	sketchReleased bool // the handle was idle, so the memory of currentBucketValues has been released
 
+	isReleased       atomic.Bool // the next value must register the handle with its recorder; see releaseIdleHandles
+	hasDrainedValues bool        // values were drained in the current bucket
+	lastUsedBucket   int64       // the last bucket with values, numbered as in metricTable
+
 	source   *sourceState
 	recorder *Recorder // nil if the handle is part of a MedianTracker
 	node     string
@@ -63,7 +69,18 @@ type Handle struct {
 
 // acceptsValues prepares the handle for a value. If it returns false, h.rejectErr is set. The caller holds h.mu.
 func (h *Handle) acceptsValues() bool {
-	if h.rejectErr == nil && !h.source.ensureRegistered() {
+	return h.rejectErr == nil && !h.isReleased.Load() && !h.source.isReleased.Load() || h.register()
+}
+
+// register is the slow path of acceptsValues.
+func (h *Handle) register() bool {
+	if h.rejectErr != nil {
+		return false
+	}
+
+	// The handle goes first. Otherwise the sender could release the recorder in between, without seeing the handle.
+	isListed := !h.isReleased.Load() || h.recorder.registerHandle(h)
+	if !isListed || !h.source.ensureRegistered() {
 		h.rejectErr = errAddedAfterClose
 	}
 	return h.rejectErr == nil
@@ -244,6 +261,7 @@ func (h *Handle) drain(start int64, emit sketchConsumer) {
 		h.currentBucketValues, h.sketchReleased = sketch.Recorder{}, true
 	}
 	s = h.drainFlushedValues(s)
+	h.hasDrainedValues = h.hasDrainedValues || s != nil
 	h.mu.Unlock()
 
 	timestamped.drain(func(at int64, late *sketch.Sketch) {
@@ -285,6 +303,10 @@ func (h *Handle) rejectNewValues() {
 func (h *Handle) unqueuedValueCount() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	return h.unqueuedValueCountLocked()
+}
+
+func (h *Handle) unqueuedValueCountLocked() uint64 {
 	n := h.currentBucketValues.Count()
 	if t := h.lockFreeCounters.Load(); t != nil {
 		n += t.Count()

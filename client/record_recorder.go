@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"weak"
 
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -46,9 +47,11 @@ type Recorder struct {
 	closed          atomic.Bool  // set by Close
 	openBufferCount atomic.Int64 // number of Local buffers that are not yet closed
 
-	mu             sync.RWMutex // guards handleByMetric and handleList
+	mu             sync.RWMutex // guards the fields below
 	handleByMetric map[string]*Handle
 	handleList     []*Handle
+	// released handles, which the program may still have; a metric never has two handles
+	releasedByMetric map[string]weak.Pointer[Handle]
 }
 
 // Recorder returns a new recorder for a node. The node ID is an opaque string of 1 to 256 bytes of
@@ -101,7 +104,8 @@ func newRefusedError(err error, reason string) *RefusedError {
 // own Recorder.
 //
 // If the metric is invalid, the handle rejects all values, and Flush and Err report the loss.
-// Beyond Options.MaxMetrics, a new metric has its labels replaced by overflow="true".
+// While Options.MaxMetrics are in use, a new metric gets the handle of its name with the label overflow="true".
+// A later call returns its own handle once there is room.
 func (r *Recorder) Metric(name string) *Handle {
 	r.mu.RLock()
 	h := r.handleByMetric[name]
@@ -113,52 +117,64 @@ func (r *Recorder) Metric(name string) *Handle {
 	if err != nil {
 		return r.newInvalidHandle(name, err)
 	}
+	h, _ = r.handleOrOverflow(metric)
+	return h
+}
 
-	// Clone the metric, which may be a substring that keeps a large string alive.
-	metric = window.Metric(strings.Clone(string(metric)))
-	metric = r.client.applyMetricLimit(metric)
+// handleOrOverflow returns the handle of a valid metric, or that of its overflow metric at Options.MaxMetrics.
+func (r *Recorder) handleOrOverflow(m window.Metric) (h *Handle, isOverflow bool) {
+	if h := r.handleWithinLimit(m); h != nil {
+		return h, false
+	}
+	return r.getOrCreateHandle(r.sender.metrics.admitOverflow(m)), true
+}
+
+// handleWithinLimit returns the handle of a valid metric, or nil if the metric is new and Options.MaxMetrics is reached.
+func (r *Recorder) handleWithinLimit(m window.Metric) *Handle {
+	if r.sender.metrics.admit(m) {
+		return r.getOrCreateHandle(m)
+	}
+
+	// The table may have forgotten a metric whose handle the program has kept.
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.findHandle(m)
+}
+
+// findHandle returns the handle of m, or nil if it has none. The caller holds r.mu.
+func (r *Recorder) findHandle(m window.Metric) *Handle {
+	if h := r.handleByMetric[string(m)]; h != nil {
+		return h
+	}
+	return r.releasedByMetric[string(m)].Value()
+}
+
+func (r *Recorder) getOrCreateHandle(m window.Metric) *Handle {
+	// Only a registered recorder releases its handles, and this one may never get a value. If the client is closed,
+	// the first value finds that out.
+	if !r.closed.Load() {
+		r.ensureRegistered()
+	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if h := r.handleByMetric[string(metric)]; h != nil {
-		return h // the metric already has a handle, created for a different spelling of the same name and labels
+	h := r.findHandle(m)
+	if h == nil {
+		// Clone the metric, which may be a substring that keeps a large string alive.
+		m = window.Metric(strings.Clone(string(m)))
+		h = &Handle{sender: r.sender, source: &r.sourceState, recorder: r, node: r.node, metric: m, rejectErr: r.nodeErr}
+		h.lastUsedBucket = r.sender.metrics.bucket.Load()
+		h.isReleased.Store(true)
 	}
-	h = &Handle{sender: r.sender, source: &r.sourceState, recorder: r, node: r.node, metric: metric, rejectErr: r.nodeErr}
-	if h.rejectErr == nil && r.closed.Load() {
-		h.rejectErr = errAddedAfterClose
-	}
-	r.handleByMetric[string(metric)] = h
-	r.handleList = append(r.handleList, h)
+
+	// In a closed recorder the handle stays released, and so rejects its values.
+	r.registerHandleLocked(h)
 	return h
 }
 
 // newInvalidHandle returns a handle that rejects all values, because its metric has the error err.
 func (r *Recorder) newInvalidHandle(name string, err error) *Handle {
 	return &Handle{sender: r.sender, source: &r.sourceState, recorder: r, node: r.node, metric: window.Metric(name), rejectErr: newRefusedError(err, ReasonBadMetric)}
-}
-
-// applyMetricLimit enforces Options.MaxMetrics, and returns the metric to record to. That is
-// normally m. If m is new and the limit is reached, its labels are replaced by overflow="true".
-func (c *Client) applyMetricLimit(m window.Metric) window.Metric {
-	c.metricsMu.Lock()
-	defer c.metricsMu.Unlock()
-	limit := c.options.MaxMetrics
-	if _, known := c.usedMetrics[m]; known || limit < 0 {
-		return m
-	}
-	if n := len(c.usedMetrics); n >= limit {
-		if n == limit {
-			c.log.Warn(`too many metrics, values of new metrics are recorded with the label overflow="true"`, "limit", limit, "first", m)
-		}
-		// Each name has its own overflow metric, so these need a limit too. At twice the limit, all
-		// names share one metric.
-		m = window.Metric(m.Name() + `{overflow="true"}`)
-		if n >= 2*limit {
-			m = `overflow{overflow="true"}`
-		}
-	}
-	c.usedMetrics[m] = struct{}{}
-	return m
 }
 
 // errAddedAfterClose is the rejection of values that are added after Close.

@@ -85,7 +85,7 @@ func TestRecorder_ExcessMetricsShareAnOverflowMetric(t *testing.T) {
 	})
 }
 
-// The name may be a small part of a large buffer, and a handle lives as long as its recorder.
+// The name may be a small part of a large buffer, and a handle may live for long.
 func TestRecorder_MetricCopiesTheName(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -96,7 +96,7 @@ func TestRecorder_MetricCopiesTheName(t *testing.T) {
 		if unsafe.StringData(string(h.metric)) == unsafe.StringData(name) {
 			t.Error("the handle points into the caller's string, want a copy")
 		}
-		for m := range c.usedMetrics {
+		for m := range c.sender.metrics.useByMetric {
 			if unsafe.StringData(string(m)) == unsafe.StringData(name) {
 				t.Error("the client points into the caller's string, want a copy")
 			}

@@ -173,6 +173,7 @@ func (h *Handle) enqueueTimestampedBuckets() {
 func (h *Handle) detachTimestampedBuckets() timestampedBucketSet {
 	timestamped := h.timestampedBuckets
 	h.timestampedBuckets = timestampedBucketSet{}
+	h.hasDrainedValues = h.hasDrainedValues || len(timestamped.byStart) > 0
 	h.sender.timestampedBucketCount.Add(-int64(len(timestamped.byStart) + len(timestamped.spareRecorders)))
 	return timestamped
 }

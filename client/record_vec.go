@@ -26,12 +26,16 @@ type Vec struct {
 	mu          sync.RWMutex // guards the fields below
 	entryByHash map[uint64]vecEntry
 	hasEntry    map[*Handle]bool
+	prunedAt    int64 // the bucket of the last pruning, numbered as in metricTable
 }
 
 // vecEntry is a cached combination of label values.
 type vecEntry struct {
 	values []string
 	handle *Handle
+
+	// An overflow handle stands in only until the next bucket, which may have room for the combination.
+	isOverflow bool
 }
 
 // Vec returns a Vec for a metric name without labels, and the names of its labels. If a name is invalid or
@@ -49,7 +53,7 @@ func (r *Recorder) Vec(name string, labelNames ...string) *Vec {
 
 // With returns the handle for one value of each label, in the order of their names. A value may be any text,
 // as in [window.NewMetric]. The handle is that of [Recorder.Metric], so Options.MaxMetrics applies. Within
-// that limit, a known combination of valid values does not allocate.
+// that limit, a combination of valid values that is in use does not allocate.
 //
 // With the wrong number of values, the handle rejects all values, and Flush and Err report the loss.
 func (v *Vec) With(values ...string) *Handle {
@@ -60,6 +64,9 @@ func (v *Vec) With(values ...string) *Handle {
 
 	v.mu.RLock()
 	entry, ok := v.entryByHash[hash]
+	if entry.isOverflow && v.prunedAt != v.recorder.sender.metrics.bucket.Load() {
+		ok = false
+	}
 	v.mu.RUnlock()
 	if ok && slices.Equal(entry.values, values) {
 		return entry.handle
@@ -78,9 +85,9 @@ func (v *Vec) With(values ...string) *Handle {
 		return v.recorder.newInvalidHandle(v.name, err)
 	}
 
-	h := v.recorder.Metric(string(metric))
+	h, isOverflow := v.recorder.handleOrOverflow(metric)
 	if sizeBytes <= window.MaxMetricBytes {
-		v.cacheEntry(hash, vecEntry{copies, h})
+		v.cacheEntry(hash, vecEntry{copies, h, isOverflow})
 	}
 	return h
 }
@@ -103,10 +110,27 @@ func (v *Vec) cacheEntry(hash uint64, entry vecEntry) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
+	if now := v.recorder.sender.metrics.bucket.Load(); v.prunedAt != now {
+		v.prunedAt = now
+		v.prune()
+	}
+
 	aliases := len(v.entryByHash) - len(v.hasEntry)
 	if v.hasEntry[entry.handle] && aliases >= maxVecAliases {
 		return
 	}
 	v.entryByHash[hash] = entry
 	v.hasEntry[entry.handle] = true
+}
+
+// prune removes the entries of released handles and of overflow. The caller holds v.mu.
+func (v *Vec) prune() {
+	clear(v.hasEntry)
+	for hash, entry := range v.entryByHash {
+		if entry.isOverflow || entry.handle.isReleased.Load() {
+			delete(v.entryByHash, hash)
+		} else {
+			v.hasEntry[entry.handle] = true
+		}
+	}
 }

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 	"weak"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // sender delivers recorded values to the cluster exactly once, in bounded memory. It owns the
@@ -31,6 +33,7 @@ type sender struct {
 	randomFloat func() float64   // returns a random number in [0, 1)
 	now         func() time.Time // reads the clock that decides the current bucket
 	burst       burstDetector
+	metrics     metricTable
 	clock       *waitClock // restarted by each completed batch
 	skew        clockSkew
 
@@ -100,6 +103,7 @@ func newSender(conn *clusterConn, o Options) *sender {
 		batchesInFlight: make(map[*batch]struct{}),
 	}
 	s.burst.init()
+	s.metrics = metricTable{limit: o.MaxMetrics, log: o.Logger, useByMetric: make(map[window.Metric]*metricUse)}
 	s.recoveredSource = sourceState{sender: s, source: emptyValueSource{}, flushEvery: o.FlushEvery}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s

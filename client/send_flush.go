@@ -201,9 +201,13 @@ func (s *sender) rotateBucket() time.Time {
 	}
 	for _, a := range sources {
 		s.drainSource(a, old)
+		if r, ok := a.source.(*Recorder); ok {
+			r.releaseIdleHandles()
+		}
 		s.releaseIfIdle(a)
 	}
 	s.setRotationDeadline(start)
+	s.metrics.advance(start - old)
 	return now
 }
 

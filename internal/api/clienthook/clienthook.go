@@ -85,6 +85,14 @@ type Client interface {
 	// It affects no counter or error of the client.
 	ReportLoss(recorder any, metric, reason string, values uint64)
 
+	// HandleWithinLimit returns the *client.Handle of a valid metric in recorder, a *client.Recorder. Where
+	// Recorder.Metric would return an overflow metric, it returns false.
+	HandleWithinLimit(recorder any, m window.Metric) (handle any, ok bool)
+
+	// RemembersMetric reports whether Options.MaxMetrics, which must not be negative, treats m as known. A cache of
+	// handles should drop all others, because the limit does not apply to a kept handle.
+	RemembersMetric(m window.Metric) bool
+
 	// OpenSpool is like Options.Spool, except that a full or read-only disk is never an error. The client then works
 	// from memory, and opens the spool when it can.
 	OpenSpool(dir string) error

@@ -58,6 +58,13 @@ func (c *Collisions) ObserveMetric(metric, incoming string) {
 	}
 }
 
+// forgetMetric frees the entry of a metric.
+func (c *Collisions) forgetMetric(metric string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.firstNameByHash, maphash.String(c.seed, metric))
+}
+
 // ObserveLabel records a label name of metric m as the sender spelled it. It logs a warning if
 // another spelling maps to the same label.
 func (c *Collisions) ObserveLabel(m window.Metric, incoming string) {

@@ -1,5 +1,5 @@
 // Package intake converts measurements from other systems to dmt metrics and values. It maps names
-// and labels, limits the number of metrics, and counts rejected input by reason.
+// and labels, caches their series, and counts rejected input by reason.
 //
 // Receiving and parsing the measurements (see package statsd, for example) and storing the values
 // are up to the caller.
@@ -8,6 +8,8 @@ package intake
 import (
 	"errors"
 	"log/slog"
+	"maps"
+	"math"
 	"strings"
 	"time"
 
@@ -23,6 +25,10 @@ const (
 	// rejectionLogInterval is the minimum time between two log messages about rejections with the
 	// same reason. With a shorter interval, one misbehaving program could flood the log.
 	rejectionLogInterval = 10 * time.Second
+
+	// pruneGrowthDivisor lets the series grow by a quarter between two prunings. A larger value saves memory, and
+	// scans the series more often.
+	pruneGrowthDivisor = 4
 )
 
 // Rejection is an error that describes why a measurement was rejected.
@@ -40,7 +46,7 @@ func NewRejection(reason, message string) *Rejection {
 func (r *Rejection) Error() string { return r.Message }
 
 // ErrTooManySeries is returned by Intake.Series at the limit on metrics.
-var ErrTooManySeries = NewRejection("too_many_series", "the metric is new, and the limit on metrics has been reached")
+var ErrTooManySeries = NewRejection("too_many_series", "the metric is new, and the limit on metrics in use has been reached")
 
 var errInvalidValue = NewRejection("not_counted", "the value cannot be added to a sketch")
 
@@ -49,6 +55,15 @@ var errInvalidValue = NewRejection("not_counted", "the value cannot be added to 
 type Target interface {
 	AddIntN(v int64, n uint64)
 	AddN(v float64, n uint64) error
+}
+
+// Targets provides the Target of each metric, and enforces the limit on metrics.
+type Targets interface {
+	// Open returns the Target of m, or false if m is new and the limit is reached.
+	Open(m window.Metric) (Target, bool)
+
+	// Remembers reports whether m is still known since it was opened. Otherwise the Intake may drop its Target.
+	Remembers(m window.Metric) bool
 }
 
 // Intake maps measurements to their series, and counts rejected and ignored input. It is not safe
@@ -63,8 +78,9 @@ type Intake struct {
 	// intake.Describe.
 	Describe func(raw RawName, m window.Metric) string
 
-	openTarget       func(window.Metric) Target
+	targets          Targets
 	maxSeries        int
+	pruneAtSeries    int
 	log              *slog.Logger
 	seriesByRawName  map[RawName]*Series
 	seriesByMetric   map[window.Metric]*Series
@@ -80,16 +96,17 @@ type RawName struct{ Name, Labels string }
 // Series receives the values of one metric, and passes them to that metric's Target with a weight
 // for their sample rate.
 type Series struct {
+	metric            window.Metric
 	valueRecorder     Target
 	sampleRateWeigher SampleWeigher
 }
 
-// New returns an Intake that accepts at most maxSeries metrics. It calls open once for each metric.
-func New(open func(window.Metric) Target, maxSeries int, log *slog.Logger) *Intake {
+// New returns an Intake. maxSeries is the limit of targets, and bounds the cache of names.
+func New(targets Targets, maxSeries int, log *slog.Logger) *Intake {
 	return &Intake{
-		Rejected: make(map[string]uint64), Ignored: make(map[string]uint64), openTarget: open, maxSeries: maxSeries, log: log,
+		Rejected: make(map[string]uint64), Ignored: make(map[string]uint64), targets: targets, maxSeries: maxSeries, log: log,
 		seriesByRawName: make(map[RawName]*Series), seriesByMetric: make(map[window.Metric]*Series),
-		collisions: NewCollisions(maxSeries, log),
+		collisions: NewCollisions(math.MaxInt, log), // prune bounds it
 	}
 }
 
@@ -105,10 +122,17 @@ func (in *Intake) Series(raw RawName, metric func() (window.Metric, error)) (*Se
 	}
 	s := in.seriesByMetric[m]
 	if s == nil {
-		if len(in.seriesByMetric) >= in.maxSeries {
+		target, ok := in.targets.Open(m)
+		if !ok {
 			return nil, ErrTooManySeries
 		}
-		s = &Series{valueRecorder: in.openTarget(m)}
+		if len(in.seriesByMetric) >= in.pruneAtSeries {
+			in.prune()
+		}
+
+		// The metric may be a substring of a line.
+		m = window.Metric(strings.Clone(string(m)))
+		s = &Series{metric: m, valueRecorder: target}
 		in.seriesByMetric[m] = s
 	}
 	if in.Describe != nil {
@@ -120,6 +144,20 @@ func (in *Intake) Series(raw RawName, metric func() (window.Metric, error)) (*Se
 	// Clone the strings, because substrings of a line would keep its whole packet in memory.
 	in.seriesByRawName[RawName{strings.Clone(raw.Name), strings.Clone(raw.Labels)}] = s
 	return s, nil
+}
+
+// prune drops the series whose metrics the targets have forgotten. The other idle series stay, because each carries the
+// rounding error of its sample rate.
+func (in *Intake) prune() {
+	for m := range in.seriesByMetric {
+		if !in.targets.Remembers(m) {
+			delete(in.seriesByMetric, m)
+			in.collisions.forgetMetric(string(m))
+		}
+	}
+	maps.DeleteFunc(in.seriesByRawName, func(_ RawName, s *Series) bool { return in.seriesByMetric[s.metric] == nil })
+
+	in.pruneAtSeries = len(in.seriesByMetric) + len(in.seriesByMetric)/pruneGrowthDivisor
 }
 
 // Add records a value that was sampled at the given rate. A rate of 1 means no sampling.

@@ -19,9 +19,52 @@ type countingTarget uint64
 func (s *countingTarget) AddIntN(_ int64, n uint64)      { *s += countingTarget(n) }
 func (s *countingTarget) AddN(_ float64, n uint64) error { *s += countingTarget(n); return nil }
 
+// twoTargets admits two metrics at a time.
+type twoTargets map[window.Metric]*countingTarget
+
+func (t twoTargets) Open(m window.Metric) (Target, bool) {
+	if len(t) == 2 {
+		return nil, false
+	}
+	t[m] = new(countingTarget)
+	return t[m], true
+}
+
+func (t twoTargets) Remembers(m window.Metric) bool { return t[m] != nil }
+
+func TestIntake_DropsOnlyTheSeriesOfForgottenMetrics(t *testing.T) {
+	targets := make(twoTargets)
+	in := New(targets, 2, slog.New(slog.DiscardHandler))
+	in.Describe = func(raw RawName, _ window.Metric) string { return raw.Name }
+	add := func(m window.Metric) {
+		t.Helper()
+		s, err := in.Series(RawName{Name: string(m)}, func() (window.Metric, error) { return m, nil })
+		if err == nil {
+			err = s.Add(sketch.Int(7), 0.4)
+		}
+		if err != nil {
+			t.Fatalf("add to %s: %v", m, err)
+		}
+	}
+
+	for i := range 100 {
+		m := window.Metric(fmt.Sprint("m", i))
+		add("kept")
+		add(m)
+		delete(targets, m)
+	}
+
+	if got := *targets["kept"]; got != 250 {
+		t.Errorf("100 values at the rate 0.4 count as %d, want 250", got)
+	}
+	if got := fmt.Sprint(len(in.seriesByMetric), len(in.seriesByRawName), len(in.collisions.firstNameByHash)); got != "2 2 2" {
+		t.Errorf("series, raw names and spellings = %s, want 2 of each", got)
+	}
+}
+
 func TestSeries_EquivalentNamesShareASeries(t *testing.T) {
-	got := make(map[window.Metric]*countingTarget)
-	in := New(func(m window.Metric) Target { got[m] = new(countingTarget); return got[m] }, 2, slog.New(slog.DiscardHandler))
+	got := make(twoTargets)
+	in := New(got, 2, slog.New(slog.DiscardHandler))
 	add := func(name, labels string) error {
 		s, err := in.Series(RawName{name, labels}, func() (window.Metric, error) {
 			var all Labels

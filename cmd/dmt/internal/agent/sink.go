@@ -44,18 +44,35 @@ type lineIngester struct {
 	packetCount, lineCount uint64
 }
 
+// newLineIngester returns an ingester for a recorder of c, whose Options.MaxMetrics must be maxSeries.
 func newLineIngester(c *client.Client, r *client.Recorder, maxSeries int, log *slog.Logger) *lineIngester {
-	open := func(m window.Metric) intake.Target { return r.Metric(string(m)) }
-	return &lineIngester{client: clienthook.Of(c), recorder: r, intake: newIntake(open, maxSeries, log)}
+	hook := clienthook.Of(c)
+	return &lineIngester{client: hook, recorder: r, intake: newIntake(recorderTargets{hook, r}, maxSeries, log)}
 }
+
+// recorderTargets implements intake.Targets with the handles of a recorder, and the limit of its client.
+type recorderTargets struct {
+	client   clienthook.Client
+	recorder *client.Recorder
+}
+
+func (t recorderTargets) Open(m window.Metric) (intake.Target, bool) {
+	h, ok := t.client.HandleWithinLimit(t.recorder, m)
+	if !ok {
+		return nil, false
+	}
+	return h.(*client.Handle), true
+}
+
+func (t recorderTargets) Remembers(m window.Metric) bool { return t.client.RemembersMetric(m) }
 
 // plainLabels replaces the StatsD tags in the cache key of a line from stdin. Such lines need their
 // own keys, because the same name may mean a different metric in StatsD. Real tags cannot contain
 // "|", so the keys never collide.
 const plainLabels = "|plain"
 
-func newIntake(open func(window.Metric) intake.Target, maxSeries int, log *slog.Logger) *intake.Intake {
-	in := intake.New(open, maxSeries, log)
+func newIntake(targets intake.Targets, maxSeries int, log *slog.Logger) *intake.Intake {
+	in := intake.New(targets, maxSeries, log)
 	in.Describe = func(as intake.RawName, m window.Metric) string {
 		if as.Labels == plainLabels {
 			return string(m) // a line from stdin uses dmt's own metric syntax

@@ -10,14 +10,12 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // testSink returns a sink whose client has no reachable cluster.
 func testSink(t *testing.T, maxSeries int) (*lineIngester, *client.Client) {
 	t.Helper()
-	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{FlushEvery: time.Hour})
+	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{FlushEvery: time.Hour, MaxMetrics: maxSeries})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,7 +67,7 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 	f := func(want string, lines ...string) {
 		t.Helper()
 		var log strings.Builder
-		k := &lineIngester{intake: newIntake(func(window.Metric) intake.Target { return discardTarget{} }, 10, slog.New(slog.NewTextHandler(&log, nil)))}
+		k := &lineIngester{intake: newIntake(new(discardTargets), 10, slog.New(slog.NewTextHandler(&log, nil)))}
 		for _, line := range append(lines, lines...) {
 			if strings.Contains(line, ":") {
 				k.addPacket("udp", line, false)
@@ -94,11 +92,8 @@ func TestSink_WarnsOnceOfNamesThatCollide(t *testing.T) {
 }
 
 func TestSink_KeepsStdinApartFromTags(t *testing.T) {
-	var opened []window.Metric
-	k := &lineIngester{intake: newIntake(func(m window.Metric) intake.Target {
-		opened = append(opened, m)
-		return discardTarget{}
-	}, 10, slog.New(slog.DiscardHandler))}
+	var opened discardTargets
+	k := &lineIngester{intake: newIntake(&opened, 10, slog.New(slog.DiscardHandler))}
 	k.addPacket("udp", "a:1|ms|#plain", false)
 	if err := k.addPlainLine("a 1", ""); err != nil || len(opened) != 2 {
 		t.Errorf("metrics = %q, %v, want a with and without the label", opened, err)
