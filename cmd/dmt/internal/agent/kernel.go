@@ -42,7 +42,8 @@ type dropMonitor struct {
 
 	kernelDropCounter uint32 // last value read from the kernel; wraps around
 	droppedDatagrams  uint64
-	err               error // non-nil if the drop counter cannot be read
+	reportedDatagrams uint64 // the part of droppedDatagrams that reportDrops has passed on
+	err               error  // non-nil if the drop counter cannot be read
 }
 
 // newDropMonitor sets the receive buffer of conn, and logs the granted size.
@@ -88,10 +89,19 @@ func withFD(conn datagramConn, f func(fd uintptr) error) error {
 	return errors.Join(err, inner)
 }
 
-// checkDropsPeriodically checks for drops until ctx ends.
-func (m *dropMonitor) checkDropsPeriodically(ctx context.Context) {
+// checkDropsPeriodically checks for drops, and reports them to k, until ctx ends.
+func (m *dropMonitor) checkDropsPeriodically(ctx context.Context, k *lineIngester) {
 	for range throttle.Ticks(ctx, dropCheckInterval) {
 		m.checkDrops()
+		m.reportDrops(k)
+	}
+}
+
+// reportDrops reports the drops that checkDrops has found since the last call.
+func (m *dropMonitor) reportDrops(k *lineIngester) {
+	if n := m.droppedDatagrams - m.reportedDatagrams; n > 0 {
+		k.reportKernelDrops(n)
+		m.reportedDatagrams += n
 	}
 }
 

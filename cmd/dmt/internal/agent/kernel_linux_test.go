@@ -63,6 +63,15 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 	if err != nil || k.packetCount == 0 || dropped == 0 || !strings.Contains(string(got), want) {
 		t.Errorf("%d of %d read, summary = %s, %v, want %s", k.packetCount, sent, got, err, want)
 	}
+
+	r := new(lossRecorder)
+	k.client = r
+	s.drops.reportDrops(k)
+	s.drops.reportDrops(k)
+	if got, want := strings.Join(r.losses, ","), fmt.Sprint(" kernel_dropped ", dropped); got != want {
+		t.Errorf("reported %q, want %q", got, want)
+	}
+
 	for _, want := range []string{"level=WARN", fmt.Sprint("total=", dropped), "--statsd-buffer 262144", "net.core.rmem_max=262144"} {
 		if strings.Count(log.String(), want) != 1 {
 			t.Errorf("log = %s, want %s once", &log, want)

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/agent/statsd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -40,6 +41,7 @@ type lineIngester struct {
 	intake      *intake.Intake
 	line        statsd.Line // parse buffer, reused for each line
 	lostWeigher intake.SampleWeigher
+	badNames    badLineNames
 
 	packetCount, lineCount uint64
 }
@@ -110,16 +112,31 @@ func (k *lineIngester) addPacket(source, text string, truncated bool) {
 		if len(line) <= maxLine && !isCutOff {
 			err = k.addStatsDLine(line)
 		}
-		k.countLine(source, line, err)
+		k.countLine(source, line, err, func() (string, uint64) { return k.describeStatsDLoss(line, err) })
 	}
 }
 
-// countLine counts a line, and records it as rejected if err is not nil. k.mu must be held.
-func (k *lineIngester) countLine(source, line string, err error) {
+// countLine counts a line. If err is not nil, it counts and logs the line as rejected, and reports it to the cluster.
+// describeLoss then returns the metric, which is empty if it is invalid, and the number of values. k.mu must be held.
+func (k *lineIngester) countLine(source, line string, err error, describeLoss func() (metric string, values uint64)) {
 	k.lineCount++
-	if err != nil {
-		k.intake.Reject(source, line, err)
+	if err == nil {
+		return
 	}
+	k.intake.Reject(source, line, err)
+
+	// The client reports the values that it has rejected itself.
+	if _, ok := errors.AsType[*client.RefusedError](err); ok {
+		return
+	}
+
+	metric, values := describeLoss()
+	reason := api.ReasonTooManySeries
+	if !errors.Is(err, intake.ErrTooManySeries) {
+		reason = api.ReasonBadLine
+		metric = k.badNames.admit(metric)
+	}
+	k.client.ReportLoss(k.recorder, metric, reason, values)
 }
 
 // addStatsDLine ingests the values of one StatsD line. k.mu must be held.
@@ -137,7 +154,6 @@ func (k *lineIngester) addStatsDLine(line string) error {
 		if s == nil {
 			var err error
 			if s, err = k.intake.Series(intake.RawName{Name: l.Name, Labels: l.Tags}, l.Metric); err != nil {
-				k.reportStatsDLoss(err)
 				return err
 			}
 		}
@@ -148,21 +164,20 @@ func (k *lineIngester) addStatsDLine(line string) error {
 	return nil
 }
 
-// reportStatsDLoss tells the cluster of the current line if it is valid, and was rejected only because of
-// --max-series. k.mu must be held.
-func (k *lineIngester) reportStatsDLoss(cause error) {
+// describeStatsDLoss returns the metric and the number of values of the current line, which was rejected with cause. An
+// invalid line counts as one value of its name. k.mu must be held.
+func (k *lineIngester) describeStatsDLoss(line string, cause error) (metric string, values uint64) {
 	if !errors.Is(cause, intake.ErrTooManySeries) {
-		return
+		return statsd.MetricName(line), 1
 	}
 
-	var values uint64
 	for _, v := range k.line.Values {
 		if v.Kind.HasQuantiles() {
 			values += k.lostWeigher.Weight(v.Rate)
 		}
 	}
-	metric, _ := k.line.Metric() // it has just succeeded
-	k.client.ReportLoss(k.recorder, string(metric), intake.ErrTooManySeries.Reason, values)
+	m, _ := k.line.Metric() // it has just succeeded
+	return string(m), values
 }
 
 // readLines ingests the lines of r until EOF. A line is "METRIC VALUE", or only a value if metric
@@ -171,13 +186,15 @@ func (k *lineIngester) readLines(r io.Reader, metric string) error {
 	err := cli.EachLine(cli.ClockCheckingReader(r, k.recorder), maxLine, func(line string, whole bool) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		switch {
-		case k.closed:
-		case !whole:
-			k.countLine("stdin", line, errLongLine)
-		case line != "":
-			k.countLine("stdin", line, k.addPlainLine(line, metric))
+		if k.closed || whole && line == "" {
+			return
 		}
+
+		err := error(errLongLine)
+		if whole {
+			err = k.addPlainLine(line, metric)
+		}
+		k.countLine("stdin", line, err, func() (string, uint64) { return metricOfPlainLine(line, metric), 1 })
 	})
 	if err != nil && !errors.Is(err, context.Canceled) { // cancellation is a normal shutdown
 		return cli.Failuref("stdin: %w", err)
@@ -186,14 +203,9 @@ func (k *lineIngester) readLines(r io.Reader, metric string) error {
 }
 
 func (k *lineIngester) addPlainLine(line, metric string) error {
-	value := line
-	if metric == "" {
-		// Split at the last space: label values may contain spaces, but a number cannot.
-		i := strings.LastIndexAny(line, " \t")
-		if i < 0 {
-			return errPlain
-		}
-		metric, value = strings.TrimSpace(line[:i]), line[i+1:]
+	metric, value, ok := splitPlainLine(line, metric)
+	if !ok {
+		return errPlain
 	}
 	v, err := sketch.ParseNumber(value)
 	if err != nil {
@@ -206,11 +218,43 @@ func (k *lineIngester) addPlainLine(line, metric string) error {
 		}
 		return m, nil
 	})
-	if errors.Is(err, intake.ErrTooManySeries) {
-		k.client.ReportLoss(k.recorder, metric, intake.ErrTooManySeries.Reason, 1)
-	}
 	if err != nil {
 		return err
 	}
 	return s.Add(v, 1)
+}
+
+// splitPlainLine returns the metric and the value of a line from stdin. If fixedMetric is set, the line is only a value.
+func splitPlainLine(line, fixedMetric string) (metric, value string, ok bool) {
+	if fixedMetric != "" {
+		return fixedMetric, line, true
+	}
+
+	// Split at the last space: label values may contain spaces, but a number cannot.
+	i := strings.LastIndexAny(line, " \t")
+	if i < 0 {
+		return "", "", false
+	}
+	return strings.TrimSpace(line[:i]), line[i+1:], true
+}
+
+// metricOfPlainLine returns the metric of a rejected line from stdin. If that is invalid, it returns the name at the
+// start of the line, or "" if there is none.
+func metricOfPlainLine(line, fixedMetric string) string {
+	text, _, _ := splitPlainLine(line, fixedMetric)
+	if m, err := window.ParseMetric(text); err == nil {
+		return string(m)
+	}
+
+	if end := strings.IndexAny(line, "{ \t"); end >= 0 {
+		if m, err := window.ParseMetric(line[:end]); err == nil {
+			return string(m)
+		}
+	}
+	return ""
+}
+
+// reportKernelDrops tells the cluster of datagrams that the agent could not read. Each counts as one value.
+func (k *lineIngester) reportKernelDrops(datagrams uint64) {
+	k.client.ReportLoss(k.recorder, "", api.ReasonKernelDropped, datagrams)
 }

@@ -4,18 +4,22 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
+	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // testSink returns a sink whose client has no reachable cluster.
 func testSink(t *testing.T, maxSeries int) (*lineIngester, *client.Client) {
 	t.Helper()
-	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{FlushEvery: time.Hour, MaxMetrics: maxSeries})
+	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{FlushEvery: time.Hour, MaxMetrics: maxSeries, HTTPClient: unreachableCluster{}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,13 +113,103 @@ func (r *lossRecorder) ReportLoss(_ any, metric, reason string, values uint64) {
 	r.losses = append(r.losses, fmt.Sprint(metric, " ", reason, " ", values))
 }
 
-func TestSink_ReportsValuesBeyondTheLimitOnMetrics(t *testing.T) {
-	k, _ := testSink(t, 1)
+func TestSink_ReportsEachRejectedLine(t *testing.T) {
+	f := func(ingest func(*lineIngester, string), line, want string) {
+		t.Helper()
+		k, _ := testSink(t, 1)
+		r := new(lossRecorder)
+		k.client = r
+		k.addPacket("udp", "a:1|ms", false)
+
+		ingest(k, line)
+		if got := strings.Join(r.losses, ", "); got != want {
+			t.Errorf("%.40q is reported as %q, want %q", line, got, want)
+		}
+	}
+	statsd := func(k *lineIngester, line string) { k.addPacket("udp", line, false) }
+	truncated := func(k *lineIngester, line string) { k.addPacket("unix", line, true) }
+	stdin := func(metric string) func(*lineIngester, string) {
+		return func(k *lineIngester, line string) {
+			if err := k.readLines(strings.NewReader(line), metric); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+
+	f(statsd, "a:1|ms\nb:1|c\n", "")
+	f(statsd, "b.c:1:2|d|@0.1|#env:prod", `b_c{env="prod"} too_many_series 20`)
+	f(statsd, "b:1|c:1|ms", "b too_many_series 1")
+	f(statsd, "b.c,env=prod:1,5|ms", "b_c bad_line 1")
+	for _, rest := range []string{"1", "1|millis", "1|ms|@7", "1|ms|?", "1|ms|T1", "1|ms|#:", strings.Repeat("1:", maxLine)} {
+		f(statsd, "b.c:"+rest, "b_c bad_line 1")
+	}
+	for _, line := range []string{"b", ":1|ms", "b\xff:1|ms", "_e{1,1}:" + strings.Repeat("x", maxLine)} {
+		f(statsd, line, " bad_line 1")
+	}
+	f(truncated, "a:1|m", "a bad_line 1")
+
+	f(stdin(""), "a 1\n\n", "")
+	f(stdin(""), `b{y="1",x="a b"} 1`, `b{x="a b",y="1"} too_many_series 1`)
+	f(stdin(""), "b one", "b bad_line 1")
+	f(stdin(""), "b 1 ms", "b bad_line 1")
+	f(stdin(""), "b{x=} 1", "b bad_line 1")
+	f(stdin(""), "b "+strings.Repeat("1", 2*maxLine), "b bad_line 1")
+	f(stdin(""), "b.c 1", " bad_line 1")
+	f(stdin(""), "b", " bad_line 1")
+	f(stdin("b"), "1 ms", "b bad_line 1")
+}
+
+func TestSink_LeavesTheClientsLossesToTheClient(t *testing.T) {
+	k, c := testSink(t, 1)
 	r := new(lossRecorder)
 	k.client = r
-	k.addPacket("udp", "a:1|ms\nb.c:1:2|d|@0.1|#env:prod\nb:1|c:1|ms\nb:x|ms\nb:1|ms|#:\n", false)
+	k.recorder.AddIntN("a", 1, sketch.MaxCount)
 
-	if got, want := strings.Join(r.losses, ", "), `b_c{env="prod"} too_many_series 20, b too_many_series 1`; got != want {
-		t.Errorf("reported %s, want %s", got, want)
+	k.addPacket("udp", "a:1.5|ms", false)
+	if n := c.Stats().Refused[client.ReasonRange]; n != 1 || len(r.losses) > 0 {
+		t.Errorf("the client has rejected %d values, and the agent reports %q, want 1 and nothing", n, r.losses)
 	}
+}
+
+func TestSink_LimitsTheNamesOfInvalidLines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := new(lossRecorder)
+		k := &lineIngester{client: r, intake: newIntake(new(discardTargets), 10, slog.New(slog.DiscardHandler))}
+		for i := range maxBadLineNames {
+			k.addPacket("udp", fmt.Sprintf("m%d:x|ms", i), false)
+		}
+
+		k.addPacket("udp", "m0:x|ms\nnew:x|ms", false)
+		time.Sleep(badLineNamePeriod)
+		k.addPacket("udp", "new:x|ms", false)
+		if got, want := strings.Join(r.losses[maxBadLineNames:], ","), "m0 bad_line 1, bad_line 1,new bad_line 1"; got != want {
+			t.Errorf("reported %q, want %q", got, want)
+		}
+	})
+}
+
+// unreachableCluster fails every request without using the network.
+type unreachableCluster struct{}
+
+func (unreachableCluster) Do(*http.Request) (*http.Response, error) { return nil, net.ErrClosed }
+
+func TestSink_LimitCountsOnlyMetricsInUse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const maxSeries, versions = 10, 20
+		k, c := testSink(t, maxSeries)
+		for version := range versions {
+			for route := range maxSeries / 2 {
+				k.addPacket("udp", fmt.Sprintf("a:1|ms|#route:%d,version:%d", route, version), false)
+				if err := k.addPlainLine(fmt.Sprintf(`b{route="%d",version="%d"} 1`, route, version), ""); err != nil {
+					t.Fatalf("version %d: %v", version, err)
+				}
+			}
+			k.addPacket("udp", "excess:1|ms", false)
+			time.Sleep(61 * time.Second)
+		}
+
+		if values, rejected := c.Stats().Values, k.intake.Rejected["too_many_series"]; values != versions*maxSeries || rejected != versions {
+			t.Errorf("%d values and %d rejected lines, want %d and %d", values, rejected, versions*maxSeries, versions)
+		}
+	})
 }

@@ -19,6 +19,22 @@ func (l *Line) Metric() (window.Metric, error) {
 	return intake.Metric(name, labels)
 }
 
+// MetricName returns the mapped name of a line that may be invalid, without its tags. It returns "" if the line has no
+// valid name before a colon.
+func MetricName(line string) string {
+	text, _, ok := strings.Cut(line, ":")
+	if !ok || strings.HasPrefix(line, "_e{") || strings.HasPrefix(line, "_sc|") {
+		return ""
+	}
+
+	name, _ := cutTags(text)
+	m, err := intake.Metric(name, nil)
+	if err != nil {
+		return ""
+	}
+	return string(m)
+}
+
 // Describe formats the Name and Tags of a Line with intake.Describe. Lines that differ only in the
 // order or syntax of their tags have the same description.
 func Describe(name, tags string) string {
