@@ -106,6 +106,9 @@ func TestRecorder_FloodDoesNotLockOutARareMetric(t *testing.T) {
 
 		flush(t, c)
 		wantValueCounts(t, f, map[string]uint64{`rare{a="b"}`: 5})
+
+		c.sender.metrics.mu.Lock()
+		defer c.sender.metrics.mu.Unlock()
 		if n := len(c.sender.metrics.useByMetric); n > 22 {
 			t.Errorf("the table has %d metrics, want at most twice the limit, the rare one and the overflow", n)
 		}
@@ -268,6 +271,8 @@ func TestRecorder_DropsIdleHandles(t *testing.T) {
 				t.Errorf("handle %d is still reachable", i)
 			}
 		}
+		rec.mu.Lock()
+		defer rec.mu.Unlock()
 		if n := len(rec.releasedByMetric); n > 3 {
 			t.Errorf("the recorder lists %d released handles, want at most 3", n)
 		}
