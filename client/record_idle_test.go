@@ -14,6 +14,7 @@ import (
 	"weak"
 
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // idleTime is the documented time after which a metric is no longer in use.
@@ -86,6 +87,24 @@ func TestRecorder_LimitForgetsTheMetricsOfOtherRecorders(t *testing.T) {
 	})
 }
 
+func TestMetricTable_AgesThroughStepsOfTheClock(t *testing.T) {
+	f := func(stepSeconds int64, steps int, wantRoom bool) {
+		t.Helper()
+		table := &metricTable{limit: 1, useByMetric: make(map[window.Metric]*metricUse)}
+		table.admit("old")
+		for range steps {
+			table.advance(stepSeconds)
+		}
+		if got := table.admit("new"); got != wantRoom {
+			t.Errorf("admit after %d steps of %d s = %v, want %v", steps, stepSeconds, got, wantRoom)
+		}
+	}
+	f(bucketSeconds, idleBuckets, false)
+	f(bucketSeconds, idleBuckets+1, true)
+	f(3600, 1, true)
+	f(-3600, idleBuckets+1, true)
+}
+
 // A metric with a value every five minutes keeps its labels, although generated ones take all room in between.
 func TestRecorder_FloodDoesNotLockOutARareMetric(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -95,10 +114,10 @@ func TestRecorder_FloodDoesNotLockOutARareMetric(t *testing.T) {
 		time.Sleep(5 * time.Minute)
 		rec.AddInt(`rare{a="b"}`, 1)
 
-		for i := 1; i <= 900; i++ {
+		for i := 1; i <= 945; i++ {
 			time.Sleep(time.Second)
 			rec.AddInt(fmt.Sprintf(`flood{id="%d"}`, i), 1)
-			if i%300 == 0 {
+			if i > 300 && i%300 == 45 {
 				runtime.GC()
 				rec.AddInt(`rare{a="b"}`, 1)
 			}

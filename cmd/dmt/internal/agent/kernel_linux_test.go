@@ -1,9 +1,11 @@
 package agent
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math"
 	"net"
@@ -63,19 +65,31 @@ func TestSocket_CountsEveryDatagramAsReadOrDropped(t *testing.T) {
 	if err != nil || k.packetCount == 0 || dropped == 0 || !strings.Contains(string(got), want) {
 		t.Errorf("%d of %d read, summary = %s, %v, want %s", k.packetCount, sent, got, err, want)
 	}
-
-	r := new(lossRecorder)
-	k.client = r
-	s.drops.reportDrops(k)
-	s.drops.reportDrops(k)
-	if got, want := strings.Join(r.losses, ","), fmt.Sprint(" kernel_dropped ", dropped); got != want {
-		t.Errorf("reported %q, want %q", got, want)
-	}
-
 	for _, want := range []string{"level=WARN", fmt.Sprint("total=", dropped), "--statsd-buffer 262144", "net.core.rmem_max=262144"} {
 		if strings.Count(log.String(), want) != 1 {
 			t.Errorf("log = %s, want %s once", &log, want)
 		}
+	}
+}
+
+func TestReadInputs_ReportsTheLastDropsOnce(t *testing.T) {
+	s := floodedSocket(t, 2000, new(strings.Builder))
+	k, _ := testSink(t, 1)
+	r := new(lossRecorder)
+	k.client = r
+
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if err := new(options).readInputs(ctx, cli.Streams{Out: io.Discard}, k, []*socket{s}); err != nil {
+		t.Fatal(err)
+	}
+	if errors.Is(s.drops.err, syscall.ENOPROTOOPT) {
+		t.Skip("this kernel or emulator has no counter of drops")
+	}
+
+	s.drops.reportDrops(k)
+	if got, want := strings.Join(r.losses, ","), fmt.Sprint(" kernel_dropped ", 2000-k.packetCount); got != want {
+		t.Errorf("reported %q, want %q", got, want)
 	}
 }
 
