@@ -36,7 +36,8 @@ type Filter struct {
 	Node func(id string) bool
 	// Span restricts the listing in time. It must be absolute, and the zero Span means all time. A
 	// metric or node is listed if its time range, from first to last bucket, overlaps Span. It is
-	// also listed if one of its series was live in Span; see LiveGroups.
+	// also listed if one of its series was live in Span; see LiveGroups. For the time ranges, Span begins
+	// with a whole bucket, as in a query by node.
 	Span window.Span
 	// PendingSince, if not 0, extends the liveness of series whose next data may still be on its
 	// way. It applies to series that have not ended and have a value or liveness report from this
@@ -145,8 +146,15 @@ func (l *listingEvaluator) timeFilter(kind rowKind) timeFilter {
 }
 
 func (l *listingEvaluator) timeFilterIn(s *state, kind rowKind) timeFilter {
-	from := max(l.filter.Span.From, window.MinTime) - int64(l.cluster.Tiers.Base()) + 1
-	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(from, s.oldestRetainedTime(kind))}
+	return timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(l.firstBucketStart(), s.oldestRetainedTime(kind))}
+}
+
+// firstBucketStart returns the start of the finest bucket with node rows in which the filter's span begins. A quarantine or
+// release dates the values that it moves to that time, although they may lie within the span.
+func (l *listingEvaluator) firstBucketStart() int64 {
+	from := max(l.filter.Span.From, window.MinTime)
+	tiers, cutoffs := l.cluster.Tiers, cmp.Or(l.stateOfAllNames, l.snapshotState).cutoffs
+	return tiers[tiers.Finest(from, cutoffs.nodeRows)].Width.Floor(from)
 }
 
 // hasValuesMatchingFilter reports whether the counters of a metric show values in the filter's
@@ -298,7 +306,7 @@ func (l *listingEvaluator) eachReader(times timeFilter, fn func(*familyReader) e
 // is asked before each chunk whether the archived metrics of the name can still add to the result.
 func (l *listingEvaluator) eachFamily(needsArchive func(*archive.Family) bool, fn func(*familyLister) error) error {
 	base := int64(l.cluster.Tiers.Base())
-	times := timeFilter{firstBefore: l.filter.Span.To, lastFrom: max(l.filter.Span.From, window.MinTime) - base}
+	times := timeFilter{firstBefore: l.filter.Span.To, lastFrom: l.firstBucketStart() - base}
 
 	// Nothing that has expired is listed, and the archive may hold much of it.
 	unexpired := func() timeFilter {
