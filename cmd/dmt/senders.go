@@ -34,6 +34,7 @@ func newSendersCmd(s cli.Streams) *cobra.Command {
 rejected writes of all protocols, and the losses on nodes, by metric name and reason.
 Problems come first, and their remedies follow the table. Each member counts from its
 start. With NAME, it also lists the rejected requests that may have held that metric.
+NAME may be spelt as by its sender, such as http.server.duration or latency_bucket.
 
 Outcomes:
   counted    the point's new values are stored
@@ -75,7 +76,7 @@ func runSenders(ctx context.Context, s cli.Streams, a *sendersArgs) error {
 			view.Notes = append(view.Notes, "Routine rows are added up: pass a NAME or --all to list them.")
 		}
 		if len(view.Rows) == 0 {
-			view.Notes = append(view.Notes, "No outcomes were found. A histogram is listed without _bucket, _count or _sum.")
+			view.Notes = append(view.Notes, "No outcomes were found.")
 		}
 		if a.Format != "json" {
 			defer cli.Notef(s.Err, "%s", strings.Join(view.Notes, "\n"))

@@ -18,6 +18,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/attempt"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
 	"github.com/distributed-median-tracker/dmt/internal/server"
@@ -27,10 +28,16 @@ import (
 )
 
 // memberLinks gives each connection between servers a quarter of the lowest supported rate.
-type memberLinks struct{ dropsLargeWrites atomic.Bool }
+type memberLinks struct {
+	dropsLargeWrites atomic.Bool
+	hasSlowResponses bool
+}
 
 func (l *memberLinks) dial(ctx context.Context, address string) (net.Conn, error) {
 	conn, err := memnet.Shared.Dial(ctx, address)
+	if l.hasSlowResponses {
+		conn = slowResponses{conn}
+	}
 	return memberLinkConn{conn, l}, err
 }
 
@@ -146,6 +153,43 @@ func TestNarrowMembers_StuckLeaderReleasesWrites(t *testing.T) {
 			if err := ingestOnce(t, tc.address, byte(1+i), tc.sizeBytes); err == nil || time.Since(began) >= 5*time.Second {
 				t.Errorf("write %d = %v after %v, want an error within the stall limit", i, err, time.Since(began))
 			}
+		}
+	})
+}
+
+// slowResponses limits the responses that a member reads from another to a quarter of the lowest supported rate.
+type slowResponses struct{ net.Conn }
+
+func (c slowResponses) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p[:min(len(p), 1400)])
+	time.Sleep((progress.MinMemberRate / 4).TimeFor(int64(n)))
+	return n, err
+}
+
+// One member has thousands of generated names in its table. The others must warn of its losses, and list all its rows.
+func TestNarrowMembers_ShareALargeTableOfSenders(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		links := memberLinks{hasSlowResponses: true}
+		leader, follower := links.startCluster(t)
+
+		const names = api.MaxLossReports
+		req := ingestRequest(batchOf(1, 1, entry(t, "lat", "a", 1)))
+		for range names {
+			req.Losses = append(req.Losses, &dmtv1.LossReport{Metric: "m_" + rand.Text(), Node: "a", Reason: "memory", Points: 1, Values: 1})
+		}
+		req.Losses[names/2].Metric = "lat"
+		if _, err := dial(t, leader.Addr()).tracker().Ingest(t.Context(), req); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(15 * time.Second)
+
+		if _, answer := dial(t, follower.Addr()).post("Query", `{"metric": "lat"}`); !strings.Contains(answer, "dropped (memory)") {
+			t.Errorf("query of lat = %s, want a warning", answer)
+		}
+		res, err := follower.Senders(t.Context(), &dmtv1.SendersRequest{})
+		if err != nil || len(res.GetOutcomes()) != names {
+			t.Errorf("Senders = %d rows of %v, %v, want %d", len(res.GetOutcomes()), res.GetMembers(), err, names)
 		}
 	})
 }

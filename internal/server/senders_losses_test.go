@@ -173,3 +173,26 @@ func TestSenders_ListsLossesOnlyWithinTheToken(t *testing.T) {
 		}
 	})
 }
+
+func TestSenders_FindsANameAsItsSenderSpellsIt(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		req := ingestRequest(batchOf(1, 1, entry(t, "lat", "a", 1)))
+		for _, name := range []string{"page_load", "page_load_count"} {
+			req.Losses = append(req.Losses, &dmtv1.LossReport{Metric: name, Node: "a", Reason: "memory", Points: 1, Values: 1})
+		}
+		if _, err := dial(t, c.Addr(0)).tracker().Ingest(t.Context(), req); err != nil {
+			t.Fatal(err)
+		}
+
+		for typed, want := range map[string]string{
+			"page.load": "page_load", `page-load{a="b"}`: "page_load", "page_load_bucket": "page_load", "page.load.count": "page_load_count",
+		} {
+			got, err := c.Client().Senders(t.Context(), typed)
+			if err != nil || len(got.Outcomes) != 1 || got.Outcomes[0].Name != want {
+				t.Errorf("Senders(%s) = %+v, %v, want the row of %s", typed, got, err, want)
+			}
+		}
+	})
+}

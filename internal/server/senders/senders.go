@@ -1,7 +1,7 @@
 // Package senders combines the outcome tables of all members, and applies the caller's token limits.
 //
 // A listing calls every member. Queries, the status and scrapes must not wait for a member, so they
-// use a copy of the other members' notable rows, which is refreshed in the background.
+// use a digest of the other members' notable rows, which is refreshed in the background.
 package senders
 
 import (
@@ -9,6 +9,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net/http/httptrace"
 	"slices"
 	"strings"
 	"sync"
@@ -38,15 +39,15 @@ const (
 	// Each refresh costs one call per member.
 	refreshInterval = 5 * time.Second
 
-	// fetchTimeout is how long an unreachable member delays a listing.
-	fetchTimeout = 2 * time.Second
+	// responseTimeout is how long an unreachable member delays a listing.
+	responseTimeout = 2 * time.Second
+
+	// fetchTimeout bounds a fetch whose response has begun. A shorter time cuts off a large table on a narrow link. After
+	// a longer one, the client of a listing would have given up.
+	fetchTimeout = 8 * time.Second
 
 	// maxQuotedRows bounds the rows that a warning or an error quotes.
 	maxQuotedRows = 3
-
-	// maxCopiedRejectedNames bounds the names in a refresh that nodes have rejected. With fewer, other members miss
-	// more warnings. With more, a refresh exceeds fetchTimeout on a narrow link, and they miss all.
-	maxCopiedRejectedNames = 256
 )
 
 // View is one member's view of the outcomes in the cluster. It is safe for concurrent use.
@@ -58,6 +59,14 @@ type View struct {
 }
 
 type rowsByName map[string][]*dmtv1.SenderOutcome
+
+func indexByName(rows []*dmtv1.SenderOutcome) rowsByName {
+	index := make(rowsByName)
+	for _, r := range rows {
+		index[r.GetName()] = append(index[r.GetName()], r)
+	}
+	return index
+}
 
 // find returns the rows of a name and those that may affect it, or all rows if name is empty.
 func (r rowsByName) find(name string) []*dmtv1.SenderOutcome {
@@ -82,29 +91,13 @@ func New(node *raftfsm.Node, peers *peer.Pool, table *rejection.Table) *View {
 	return v
 }
 
-// Local returns rows of this member's table. Only a refresh asks for notable rows, and gets a bounded part of them.
+// Local returns rows of this member's table. Only a refresh asks for notable rows, and gets their digest.
 func (v *View) Local(req *dmtv1.PeerSendersRequest) *dmtv1.PeerSendersResponse {
 	rows := v.table.Rows(req.GetName(), req.GetNotableOnly())
 	if req.GetNotableOnly() {
-		rows = keepLatestRejectedNames(rows)
+		rows = digest(rows)
 	}
 	return &dmtv1.PeerSendersResponse{Outcomes: rows, Since: timestamppb.New(v.table.Since())}
-}
-
-// keepLatestRejectedNames enforces maxCopiedRejectedNames, and modifies its input. A name can have several rows.
-func keepLatestRejectedNames(rows []*dmtv1.SenderOutcome) []*dmtv1.SenderOutcome {
-	slices.SortFunc(rows, func(a, b *dmtv1.SenderOutcome) int { return b.GetLast().AsTime().Compare(a.GetLast().AsTime()) })
-
-	isKept := make(map[string]bool)
-	return slices.DeleteFunc(rows, func(r *dmtv1.SenderOutcome) bool {
-		if r.GetName() == "" || !api.IsNodeLoss(r.GetOutcome(), r.GetReason()) || !api.IsRejectedName(r.GetReason()) {
-			return false
-		}
-		if len(isKept) < maxCopiedRejectedNames {
-			isKept[r.GetName()] = true
-		}
-		return !isKept[r.GetName()]
-	})
 }
 
 type memberTable struct {
@@ -123,6 +116,12 @@ func (v *View) fetchTables(ctx context.Context, req *dmtv1.PeerSendersRequest) [
 	var calls sync.WaitGroup
 	for i, m := range members {
 		calls.Go(func() {
+			ctx, abandon := context.WithCancel(ctx)
+			defer abandon()
+			silence := time.AfterFunc(responseTimeout, abandon)
+			defer silence.Stop()
+			ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotFirstResponseByte: func() { silence.Stop() }})
+
 			response, err := v.peers.Senders(ctx, m.Address, req)
 			tables[i] = memberTable{m.ID, response, err}
 		})
@@ -140,18 +139,47 @@ func (v *View) Run(ctx context.Context) {
 				copies[t.id] = (*v.copies.Load())[t.id]
 				continue
 			}
-			rows := make(rowsByName)
-			for _, r := range t.response.GetOutcomes() {
-				rows[r.GetName()] = append(rows[r.GetName()], r)
-			}
-			copies[t.id] = rows
+			copies[t.id] = indexByName(t.response.GetOutcomes())
 		}
 		v.copies.Store(&copies)
 	}
 }
 
-// List returns the merged rows of all members for a name, or for all names if it is empty.
+// List returns the merged rows of all members for a name, or for all names if it is empty. The name may be spelt as by
+// its sender.
 func (v *View) List(ctx context.Context, name string) *dmtv1.SendersResponse {
+	stored := name
+	if m, err := intake.Metric(name, nil); err == nil {
+		stored = m.Name()
+	}
+	histogram := stored
+	if i := strings.LastIndexByte(stored, '_'); i > 0 && slices.Contains([]string{"_bucket", "_count", "_sum"}, stored[i:]) {
+		histogram = stored[:i]
+	}
+
+	var asSpelt, ofHistogram *dmtv1.SendersResponse
+	var calls sync.WaitGroup
+	if name != stored { // a name that was rejected is listed unmapped
+		calls.Go(func() { asSpelt = v.listRowName(ctx, name) })
+	}
+	if histogram != stored {
+		calls.Go(func() { ofHistogram = v.listRowName(ctx, histogram) })
+	}
+	res := v.listRowName(ctx, stored)
+	calls.Wait()
+
+	hasName := func(r *dmtv1.SenderOutcome) bool { return r.GetName() != "" }
+	if !slices.ContainsFunc(res.GetOutcomes(), hasName) && slices.ContainsFunc(ofHistogram.GetOutcomes(), hasName) {
+		res = ofHistogram
+	}
+	if named := slices.DeleteFunc(asSpelt.GetOutcomes(), func(r *dmtv1.SenderOutcome) bool { return !hasName(r) }); len(named) > 0 {
+		res.Outcomes = Merge(append(res.Outcomes, named...))
+	}
+	return res
+}
+
+// listRowName is List for exactly the name that the rows have.
+func (v *View) listRowName(ctx context.Context, name string) *dmtv1.SendersResponse {
 	req := &dmtv1.PeerSendersRequest{Name: rejection.RowName(name)}
 	res := &dmtv1.SendersResponse{}
 	for _, t := range append(v.fetchTables(ctx, req), memberTable{id: v.raftNode.ID(), response: v.Local(req)}) {
@@ -183,6 +211,7 @@ func mergeVisibleRows(caller *auth.Caller, name string, rows []*dmtv1.SenderOutc
 			continue
 		}
 		r = proto.CloneOf(r)
+		r.NameFilter = nil
 		r.Continuing = isContinuing(r)
 		if caller.Scoped {
 			redact(r)
@@ -249,27 +278,31 @@ func (v *View) notableRows(ctx context.Context, name string, keep func(*dmtv1.Se
 func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 	rows := v.notableRows(ctx, name, isRecentProblem)
 	for _, r := range rows[:min(len(rows), maxQuotedRows)] {
-		if r.GetName() == "" {
-			warnings = append(warnings, fmt.Sprintf(`%s may lack values: recent requests were rejected whole (%s); see "dmt senders %[1]s"`,
-				name, r.GetReason()))
-			continue
+		var text string
+		switch {
+		case r.GetRequests() > 0:
+			text = fmt.Sprintf("may lack values: recent requests were rejected whole (%s)", r.GetReason())
+		case r.GetName() == "":
+			text = fmt.Sprintf("%s: it seems to be among many names whose recent points have the outcome %s (%s)",
+				describeConsequence(r), r.GetOutcome(), r.GetReason())
+		default:
+			text = fmt.Sprintf("%s: recent points have the outcome %s (%s)", describeConsequence(r), r.GetOutcome(), r.GetReason())
 		}
-
-		warnings = append(warnings, fmt.Sprintf(`%s %s: recent points have the outcome %s (%s); see "dmt senders %[1]s"`,
-			r.GetName(), describeConsequence(r), r.GetOutcome(), r.GetReason()))
+		warnings = append(warnings, fmt.Sprintf(`%s %s; see "dmt senders %[1]s"`, cmp.Or(r.GetName(), name), text))
 	}
 	return warnings
 }
 
 // describeConsequence returns the effect of a problem on the count of its metric name.
 func describeConsequence(r *dmtv1.SenderOutcome) string {
+	isLoss := r.GetEffect() == outcome.Loss.String()
 	switch {
-	case r.GetOutcome() == outcome.Dropped.String() && r.GetEffect() != outcome.Loss.String():
+	case r.GetOutcome() == outcome.Dropped.String() && !isLoss, r.GetName() == "" && isLoss:
 		return "may lack values"
 	// Old totals may have been counted before the conflict was noticed.
 	case r.GetReason() == stream.ReasonConflict.Code, r.GetReason() == intake.ReasonSharedStream:
 		return "lacks values, and its count may also be too high"
-	case r.GetEffect() == outcome.Loss.String():
+	case isLoss:
 		return "lacks values"
 	}
 	return "may be miscounted"
@@ -277,7 +310,7 @@ func describeConsequence(r *dmtv1.SenderOutcome) string {
 
 // ExplainUnknown quotes the rows of a metric name that has no values. It returns "" if there are none.
 func (v *View) ExplainUnknown(ctx context.Context, name string) string {
-	rows := v.notableRows(ctx, name, func(r *dmtv1.SenderOutcome) bool { return r.GetName() != "" || isRecentProblem(r) })
+	rows := v.notableRows(ctx, name, func(r *dmtv1.SenderOutcome) bool { return r.GetRequests() == 0 || isRecentProblem(r) })
 	if len(rows) == 0 {
 		return ""
 	}
@@ -288,8 +321,10 @@ func (v *View) ExplainUnknown(ctx context.Context, name string) string {
 			cause += ": " + r.GetRemedy()
 		}
 		amount := fmt.Sprint(r.GetPoints())
-		if r.GetName() == "" {
+		if r.GetRequests() > 0 {
 			amount = "possibly some in requests that were"
+		} else if r.GetName() == "" {
+			amount = "possibly some that were"
 		}
 		quotes = append(quotes, fmt.Sprintf("%s %s (%s)", amount, r.GetOutcome(), cause))
 	}

@@ -3,9 +3,13 @@ package senders
 import (
 	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -19,7 +23,7 @@ import (
 func TestDescribeConsequence_WarnsOfBothErrorsAfterAConflict(t *testing.T) {
 	f := func(reason string, effect outcome.Effect, want string) {
 		t.Helper()
-		if got := describeConsequence(&dmtv1.SenderOutcome{Reason: reason, Effect: effect.String()}); got != want {
+		if got := describeConsequence(&dmtv1.SenderOutcome{Name: "m", Reason: reason, Effect: effect.String()}); got != want {
 			t.Errorf("describeConsequence(%s, %v) = %q, want %q", reason, effect, got, want)
 		}
 	}
@@ -45,49 +49,81 @@ func record(v *View, reason outcome.Reason, name, node string) {
 	v.table.Record(&tally)
 }
 
-// Two nodes reject the same 1,000 names, one for each reason. A refresh must carry both rows of the latest 256 names,
-// and all older rows of other kinds. A listing and the member's own warnings must cover every name.
-func TestView_RefreshCarriesOnlyTheLatestRejectedNames(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const names, latest = 1000, 256
-		v := newView()
+// copyOf returns a view that knows only a refresh from v, and the size of that refresh.
+func copyOf(v *View) (other *View, sizeBytes int) {
+	res := v.Local(&dmtv1.PeerSendersRequest{NotableOnly: true})
+	other = newView()
+	other.copies.Store(&map[string]rowsByName{"v": indexByName(res.GetOutcomes())})
+	return other, proto.Size(res)
+}
 
-		record(v, nodeLoss("memory"), "user_0", "n1")
-		record(v, nodeLoss(api.ReasonTooManySeries), "", "") // the rest of a full report
-		record(v, outcome.Rejection(api.ReasonBadMetric, "rejected by the member"), "other", "n1")
-		want := map[string]int{"user_0": 1, "": 1, "other": 1}
-
-		for i := range names {
-			name := fmt.Sprint("user_", i)
-			record(v, nodeLoss(api.ReasonTooManySeries), name, "n1")
-			record(v, nodeLoss(api.ReasonBadMetric), name, "n2")
-			if i > names-latest {
-				want[name] = 2
+// Generated names overflow one kind of rows. A refresh must stay small, and queries on both members must warn of every such
+// name, of an older loss, and of next to no other name.
+func TestView_FullTableAndRefreshSilenceNoWarning(t *testing.T) {
+	f := func(flood outcome.Reason) {
+		synctest.Test(t, func(t *testing.T) {
+			const names = 4500
+			v := newView()
+			record(v, nodeLoss("age"), "older", "n1")
+			for i := range names {
+				record(v, flood, fmt.Sprint("user_", i), "n1")
 			}
-		}
 
-		// A new loss makes an old name the latest.
-		record(v, nodeLoss(api.ReasonTooManySeries), "user_1", "n3")
-		want["user_1"] = 2
-
-		got := make(map[string]int)
-		for _, r := range v.Local(&dmtv1.PeerSendersRequest{NotableOnly: true}).GetOutcomes() {
-			got[r.GetName()]++
-		}
-		if len(got) != len(want) {
-			t.Errorf("a refresh has %d names, want %d", len(got), len(want))
-		}
-		for name, rows := range want {
-			if got[name] != rows {
-				t.Errorf("a refresh has %d rows of %q, want %d", got[name], name, rows)
+			other, size := copyOf(v)
+			if size > 50<<10 {
+				t.Errorf("%s: a refresh has %d bytes", flood.Code, size)
 			}
-		}
+			if got := other.Warnings(t.Context(), "older"); len(got) != 1 || !strings.Contains(got[0], "older lacks values") {
+				t.Errorf("%s: Warnings(older) = %q, want its own loss", flood.Code, got)
+			}
 
-		if got, want := len(v.Local(&dmtv1.PeerSendersRequest{}).GetOutcomes()), 2*names+4; got != want {
-			t.Errorf("a listing has %d rows, want %d", got, want)
+			for where, view := range map[string]*View{"here": v, "elsewhere": other} {
+				needless := 0
+				for i := 0; i < names; i += 19 {
+					name := fmt.Sprint("user_", i)
+					isProblem := flood.Effect != outcome.Expected
+					if warns := len(view.Warnings(t.Context(), name)) > 0; warns != isProblem || view.ExplainUnknown(t.Context(), name) == "" {
+						t.Fatalf("%s: %s warns %s: %v, or has no explanation", flood.Code, name, where, warns)
+					}
+					needless += len(view.Warnings(t.Context(), fmt.Sprint("healthy_", i)))
+				}
+				if needless > 2 {
+					t.Errorf("%s: %d healthy names warn %s", flood.Code, needless, where)
+				}
+			}
+
+			time.Sleep(rejection.Recent)
+			record(v, flood, "user_0", "n1")
+			other, _ = copyOf(v)
+			for _, name := range []string{"user_1", fmt.Sprint("user_", names-1)} {
+				if got := other.Warnings(t.Context(), name); len(got) > 0 {
+					t.Errorf("%s: Warnings(%s) = %q long after its loss", flood.Code, name, got)
+				}
+			}
+		})
+	}
+	f(nodeLoss(api.ReasonTooManySeries))
+	f(nodeLoss("memory"))
+	f(outcome.Rejection("max_metrics", "the cluster has reached --max-metrics"))
+	f(intake.ReasonIgnoredName)
+}
+
+func TestDigest_AddsUpRejectedRequestsWithManyPatterns(t *testing.T) {
+	var rows []*dmtv1.SenderOutcome
+	for i := range 1024 {
+		rows = append(rows, &dmtv1.SenderOutcome{
+			Outcome: "rejected", Reason: api.ReasonTooLarge, Effect: "loss", Requests: 1, Last: timestamppb.Now(),
+			AffectedNames: []string{fmt.Sprintf("team_%0200d_*", i)},
+		})
+	}
+
+	got := digest(rows)
+	if size := proto.Size(&dmtv1.PeerSendersResponse{Outcomes: got}); size > 50<<10 {
+		t.Errorf("the digest has %d bytes", size)
+	}
+	for _, i := range []int{0, 500, 1023} {
+		if len(indexByName(got).find(fmt.Sprintf("team_%0200d_ms", i))) == 0 {
+			t.Errorf("no row of the digest affects the names of team %d", i)
 		}
-		if got := v.Warnings(t.Context(), "user_2"); len(got) != 2 {
-			t.Errorf("Warnings(user_2) = %q, want one for each reason", got)
-		}
-	})
+	}
 }

@@ -14466,7 +14466,7 @@ func (x *HintCondition) GetValue() string {
 
 type SendersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A metric name; labels are ignored. Empty selects all names.
+	// A metric name, as it is stored or as its sender spells it; labels are ignored. Empty selects all names.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// As in QueryRequest.
 	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
@@ -14609,7 +14609,10 @@ type SenderOutcome struct {
 	Remedy string `protobuf:"bytes,13,opt,name=remedy,proto3" json:"remedy,omitempty"`
 	// For rejected requests of OTLP and remote write, patterns of the metric names that they may have held: the
 	// limits of the sender's token, or "*". Empty if the requests may be junk, and for a caller with limits.
+	// A row that adds up the problems of many names has "*".
 	AffectedNames []string `protobuf:"bytes,14,rep,name=affected_names,json=affectedNames,proto3" json:"affected_names,omitempty"`
+	// Only between members: a Bloom filter that narrows affected_names down to the names that the row adds up.
+	NameFilter    []byte `protobuf:"bytes,15,opt,name=name_filter,json=nameFilter,proto3,oneof" json:"name_filter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -14742,6 +14745,13 @@ func (x *SenderOutcome) GetAffectedNames() []string {
 	return nil
 }
 
+func (x *SenderOutcome) GetNameFilter() []byte {
+	if x != nil {
+		return x.NameFilter
+	}
+	return nil
+}
+
 // SendersMember describes one member's contribution to a SendersResponse.
 type SendersMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -14810,7 +14820,7 @@ type PeerSendersRequest struct {
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// Empty selects all names.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// Selects only recent problems, and the rows that explain why a name has no values.
+	// Selects only recent problems, and the rows that explain why a name has no values. Beyond a size, rows are added up.
 	NotableOnly   bool `protobuf:"varint,3,opt,name=notable_only,json=notableOnly,proto3" json:"notable_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -17025,7 +17035,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0fSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x12/\n" +
 	"\amembers\x18\x02 \x03(\v2\x15.dmt.v1.SendersMemberR\amembers\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x9b\x03\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xd1\x03\n" +
 	"\rSenderOutcome\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x16\n" +
@@ -17043,8 +17053,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06metric\x18\v \x01(\tR\x06metric\x12\x12\n" +
 	"\x04node\x18\f \x01(\tR\x04node\x12\x16\n" +
 	"\x06remedy\x18\r \x01(\tR\x06remedy\x12%\n" +
-	"\x0eaffected_names\x18\x0e \x03(\tR\raffectedNamesB\t\n" +
-	"\a_lag_ms\"g\n" +
+	"\x0eaffected_names\x18\x0e \x03(\tR\raffectedNames\x12$\n" +
+	"\vname_filter\x18\x0f \x01(\fH\x01R\n" +
+	"nameFilter\x88\x01\x01B\t\n" +
+	"\a_lag_msB\x0e\n" +
+	"\f_name_filter\"g\n" +
 	"\rSendersMember\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x120\n" +
