@@ -125,10 +125,10 @@ func TestPrometheus_APIResponses(t *testing.T) {
 			t.Helper()
 			f(path, form, 400, `{"status":"error","errorType":"bad_data","error":"dmt: `+want+`"}`)
 		}
-		bad("query", "", "query: expression is empty")
+		bad("query", "query=", "query: expression is empty")
 		bad("query", "query=1&time=noon", `time: \"noon\" is neither unix seconds nor a time like 2026-11-23T10:00:00Z`)
 		bad("query", "query=lat", "lat cannot be answered from sketches: without a window it would be all values since the process started; use rate(lat[5m]) or increase")
-		bad("query_range", "query=1&start=5&end=6", `step: \"\" is neither seconds nor a duration like 1m`)
+		bad("query_range", "query=1&start=5&end=6", "step: parameter is missing")
 		bad("query_range", "query=1&start=6&end=5&step=1", "step must be positive, and start must not be after end")
 		bad("query_range", "query=1&start=0&end=1e6&step=1m&read=fast", `read: \"fast\" is not one of [\"linearizable\" \"leader\" \"stale\"]`)
 		bad("series", "", "match[]: at least one selector is required")

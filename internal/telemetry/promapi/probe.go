@@ -79,8 +79,8 @@ func (h *handler) serveProbe(w http.ResponseWriter, r *http.Request) {
 
 // probe evaluates the records of a request at one time, and returns the complete response body.
 func (h *handler) probe(r *http.Request, format expfmt.Format) ([]byte, error) {
-	if err := r.ParseForm(); err != nil {
-		return nil, badRequestErrorf("parameters: %v", err)
+	if err := parseForm(r); err != nil {
+		return nil, err
 	}
 	records, err := parseRecords(r.Form)
 	if err != nil {

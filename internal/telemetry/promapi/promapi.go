@@ -10,9 +10,11 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -98,27 +100,45 @@ func constantEndpoint(s string) endpointFunc {
 	return func(*apiRequest) (dataWriter, error) { return jsonTextWriter(s), nil }
 }
 
+// endpoint is one path of the API.
+type endpoint struct {
+	serve      endpointFunc
+	parameters []string // besides commonParameters
+}
+
+// endpoints returns the endpoints by their path after pathPrefix.
+func endpoints() map[string]endpoint {
+	exemplarParameters := []string{"query", "start", "end"}
+	return map[string]endpoint{
+		"query":               {(*apiRequest).instantQuery, []string{"query", "time", "stats", "step"}}, // vmalert always sends a step
+		"query_range":         {(*apiRequest).rangeQuery, []string{"query", "start", "end", "step", "stats"}},
+		"format_query":        {(*apiRequest).formatQuery, []string{"query"}},
+		"labels":              {(*apiRequest).labelNames, listParameters},
+		"label/{name}/values": {(*apiRequest).labelValues, listParameters},
+		"series":              {(*apiRequest).listSeries, listParameters},
+		"metadata":            {(*apiRequest).metadata, []string{"metric", "limit_per_metric"}},
+		"query_exemplars":     {upstreamOnlyEndpoint("query_exemplars", `[]`, exemplarParameters...), exemplarParameters},
+		"rules":               {upstreamOnlyEndpoint("rules", `{"groups":[]}`, ruleParameters...), ruleParameters},
+		"alerts":              {upstreamOnlyEndpoint("alerts", `{"alerts":[]}`), nil},
+		// Never forward the following endpoints to the upstream, whose responses would reveal its
+		// configuration.
+		"status/buildinfo": {constantEndpoint(`{"version":"` + apiVersion + `"}`), nil},
+		"status/flags":     {constantEndpoint(`{}`), nil},
+		"targets":          {constantEndpoint(`{"activeTargets":[],"droppedTargets":[]}`), []string{"state", "scrapePool"}},
+	}
+}
+
+// PathAdvice returns the remedy for a request of the Prometheus API to a path that is not served.
+func PathAdvice() string {
+	paths := slices.Sorted(maps.Keys(endpoints()))
+	return "the Prometheus API has no prefix before " + pathPrefix + ", and these endpoints: " + strings.Join(paths, ", ") + ", write"
+}
+
 // Routes returns the routes of the Prometheus query API, and /probe.
 func Routes(sources query.Opener, errMapper rpcerr.Mapper, m *metrics.Metrics, o Options) []route.Route {
 	h := &handler{sources: sources, options: o, errMapper: errMapper, metrics: m}
 	var routes []route.Route
-	for path, e := range map[string]endpointFunc{
-		"query":               (*apiRequest).instantQuery,
-		"query_range":         (*apiRequest).rangeQuery,
-		"format_query":        (*apiRequest).formatQuery,
-		"labels":              (*apiRequest).labelNames,
-		"label/{name}/values": (*apiRequest).labelValues,
-		"series":              (*apiRequest).listSeries,
-		"metadata":            (*apiRequest).metadata,
-		"query_exemplars":     upstreamOnlyEndpoint("query_exemplars", `[]`, "query", "start", "end"),
-		"rules":               upstreamOnlyEndpoint("rules", `{"groups":[]}`, ruleParameters...),
-		"alerts":              upstreamOnlyEndpoint("alerts", `{"alerts":[]}`),
-		// Never forward the following endpoints to the upstream, whose responses would reveal its
-		// configuration.
-		"status/buildinfo": constantEndpoint(`{"version":"` + apiVersion + `"}`),
-		"status/flags":     constantEndpoint(`{}`),
-		"targets":          constantEndpoint(`{"activeTargets":[],"droppedTargets":[]}`),
-	} {
+	for path, e := range endpoints() {
 		routes = append(routes, route.Route{
 			Pattern: pathPrefix + path, Methods: []string{http.MethodGet, http.MethodPost}, Permission: route.Read, WriteError: writeError,
 			Handler: route.Compress(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, path, e) })),
@@ -135,15 +155,17 @@ func Routes(sources query.Opener, errMapper rpcerr.Mapper, m *metrics.Metrics, o
 // responseBuffers holds the buffers of responses. Smaller ones would need more system calls.
 var responseBuffers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, 64<<10) }}
 
-func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpointFunc) {
+func (h *handler) serve(w http.ResponseWriter, r *http.Request, path string, e endpoint) {
 	began := time.Now()
-	write, notes, err := h.callEndpoint(r, e)
+	write, notes, err := h.callEndpoint(r, e.serve)
 	err = h.errMapper.Map(withConnectCode(err))
 	h.metrics.ObserveRequest(r.Context(), path, false, time.Since(began), err)
 	if err != nil {
 		writeError(w, r, h.errMapper.ConnectError(err))
 		return
 	}
+	notes.Merge(promql.Notes{Infos: noteIgnoredParameters(r.Form, e.parameters)})
+
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	b := responseBuffers.Get().(*bufio.Writer)
@@ -172,8 +194,8 @@ func (h *handler) callEndpoint(r *http.Request, e endpointFunc) (dataWriter, pro
 		return nil, promql.Notes{}, connect.NewError(connect.CodeUnavailable,
 			errors.New("this member has an upstream itself, which may be a loop: point --prometheus-upstream at a Prometheus"))
 	}
-	if err := r.ParseForm(); err != nil {
-		return nil, promql.Notes{}, badRequestErrorf("parameters: %v", err)
+	if err := parseForm(r); err != nil {
+		return nil, promql.Notes{}, err
 	}
 	partial, err := query.ParsePartial(r.Form)
 	if err != nil {

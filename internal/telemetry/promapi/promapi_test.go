@@ -127,3 +127,41 @@ func TestRoutes_ListMatchingLabelsAndSeries(t *testing.T) {
 		f("metadata?metric=size_bytes", `{"size_bytes":[{"type":"histogram","help":"","unit":""}]}`)
 	})
 }
+
+func TestRoutes_IgnoreNoPartOfARequestInSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, forwarder := nodetest.Open(t)
+		m := metrics.New()
+		reader := query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery)
+		mux := route.NewMux(Routes(reader, nodetest.Errors, m, Options{}), http.NotFound)
+		f := func(request, contentType, body string, wantStatus int, want string) {
+			t.Helper()
+			method, target, _ := strings.Cut(request, " ")
+			r := httptest.NewRequest(method, "/api/v1/"+target, strings.NewReader(body))
+			r.Header.Set("Content-Type", contentType)
+			w := httptest.NewRecorder()
+			mux.ServeHTTP(w, r)
+
+			if w.Code != wantStatus || !strings.Contains(w.Body.String(), want) {
+				t.Errorf("%s with %q = %d %s, want %d with %s", request, body, w.Code, w.Body, wantStatus, want)
+			}
+		}
+
+		const multipart, form = "multipart/form-data; boundary=cut", "application/x-www-form-urlencoded"
+		const parts = "--cut\r\nContent-Disposition: form-data; name=query; filename=q.txt\r\n\r\n7\r\n" +
+			"--cut\r\nContent-Disposition: form-data; name=time\r\n\r\n5\r\n"
+		f("POST query", multipart, parts+"--cut--\r\n", 200, `"result":[5,"7"]}}`)
+		f("POST query", multipart, parts, 400, "EOF")
+		f("POST query?query=7&time=5", multipart, "", 200, `"result":[5,"7"]}}`)
+		f("POST query?query=7&time=5", "application/json", "{}", 200, `"result":[5,"7"]}}`)
+		f("POST query?query=7", "application/json", `{"time":5}`, 400, form)
+		f("POST query?query=7", "", "time=5", 400, form)
+		f("GET query?query=7", form, "time=5", 400, "body of a GET")
+		f("POST query", form, `{"query":"7"}`, 400, "parameter is missing")
+
+		f("GET query?query=7&time=5&step=60&nocache=1", "", "", 200, `"result":[5,"7"]}}`)
+		f("GET query?query=7&start=5", "", "", 200, `parameter \"start\" is ignored`)
+		f("GET labels?match=lat", "", "", 200, `write match[]`)
+		f("POST query?query=8", form, "query=7", 200, `only \"7\" is used`)
+	})
+}

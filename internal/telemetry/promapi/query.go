@@ -26,8 +26,10 @@ func (p *apiRequest) instantQuery() (dataWriter, error) {
 }
 
 func (p *apiRequest) rangeQuery() (dataWriter, error) {
-	if p.form.Get("start") == "" {
-		return nil, badRequestErrorf("start: parameter is missing")
+	for _, name := range []string{"start", "step"} {
+		if p.form.Get(name) == "" {
+			return nil, badRequestErrorf("%s: parameter is missing", name)
+		}
 	}
 	var ends [2]int64
 	for i, name := range []string{"start", "end"} {
@@ -56,6 +58,9 @@ func (p *apiRequest) formatQuery() (dataWriter, error) {
 
 func (p *apiRequest) evalQueryParameter(at promql.Instants) (dataWriter, error) {
 	expression := p.form.Get("query")
+	if !p.form.Has("query") {
+		return nil, badRequestErrorf("query: parameter is missing; %s", formAdvice)
+	}
 	if strings.TrimSpace(expression) == "" {
 		return nil, badRequestErrorf("query: expression is empty")
 	}
