@@ -102,7 +102,7 @@ func TestLostRequests_QueriesWarnAndSendersNamesTheRemedy(t *testing.T) {
 		"large export":     {post("/v1/metrics", "", huge), "too_large", "send_batch_max_size"},
 		"gzipped export":   {post("/v1/metrics", "gzip", gzipped), "too_large", "send_batch_max_size"},
 		"gRPC export":      {overGRPC, "too_large", "send_batch_max_size"},
-		"invalid UTF-8":    {post("/v1/metrics", "", bytes.Replace(export, []byte("/cart"), []byte("/\xffart"), 1)), "invalid_argument", "valid UTF-8"},
+		"truncated export": {post("/v1/metrics", "", export[:len(export)-1]), "invalid_argument", "protocol"},
 		"large write":      {post("/api/v1/write", "snappy", huge), "too_large", "max_samples_per_send"},
 		"compressed write": {post("/api/v1/write", "snappy", snappy.Encode(nil, huge)), "too_large", "max_samples_per_send"},
 		"truncated write":  {post("/api/v1/write", "snappy", snappy.Encode(nil, series[:len(series)-1])), "invalid_argument", "protocol"},

@@ -186,3 +186,30 @@ func TestRemoteWrite_CountsOnceThroughFailover(t *testing.T) {
 		checkThroughFailover(t, c, &sending, observed[:])
 	})
 }
+
+func TestRemoteWrite_InvalidTextCostsNoOtherSeries(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		p := startProcess(t)
+		series := func(name, label, value string) []byte {
+			return writetest.Histogram(writetest.Labels("__name__", name, "instance", "web\xff", label, value), time.Now(), p.snapshot())
+		}
+
+		for range 2 {
+			body := writetest.Compressed(series("lat", "shop", "caf\xe9"), series("lat\xff", "a", "b"), series("lat", "sh\xffp", "b"))
+			if status, text := remoteWrite(t, c.Addr(c.Follower()), body); status != http.StatusBadRequest {
+				t.Errorf("write = %d %s, want 400 for the two invalid names", status, text)
+			}
+			time.Sleep(15 * time.Second)
+			p.Observe(1)
+		}
+
+		if answer, err := c.Client().Query(t.Context(), window.Query{Metric: "lat{*}"}); err != nil || answer.Count() != 1 {
+			t.Errorf("Query = %+v, %v, want the value of the series with the repaired label", answer, err)
+		}
+		if _, err := c.Client().Senders(t.Context(), "lat\ufffd"); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -30,5 +30,6 @@ var (
 		"; forked workers inherit it, so start the SDK in each worker, with its own service.instance.id; if a relay deletes attributes, use --merge-labels instead")
 
 	warnNodeFromService = intake.NewRejection("node_by_service", "the node is named after the service, so all its processes are one node; set "+instanceSetting)
+	warnNoData          = intake.NewRejection("no_data", "the metric has none of the fields histogram, exponentialHistogram, gauge, sum and summary")
 	warnBaseline        = intake.NewRejection("baseline", "the first point of the stream may hold old values; only those from now on are counted")
 )

@@ -210,6 +210,8 @@ func (d *decoder) decodeMetric(m *metrics.Metric, scope identityBytes) {
 		for _, p := range data.Summary.GetDataPoints() {
 			d.reject(&in, int64(p.TimeUnixNano), errSummary)
 		}
+	case nil:
+		d.exportResponse.addWarning(m.Name, 0, warnNoData)
 	}
 }
 

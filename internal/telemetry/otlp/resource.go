@@ -167,7 +167,7 @@ func hashAttribute(a *common.KeyValue) uint64 {
 	if _, text, ok := formatScalar(a.GetValue()); ok {
 		return intake.Hash(append(append(b, 0), text...))
 	}
-	// Marshalling fails only for invalid UTF-8, which the decoder has already rejected.
+	// Marshalling fails only for invalid UTF-8, which the decoder has already repaired.
 	b, _ = proto.MarshalOptions{Deterministic: true}.MarshalAppend(append(b, 1), a.GetValue())
 	return intake.Hash(b)
 }

@@ -3,6 +3,7 @@ package otlp
 import (
 	"bytes"
 	"errors"
+	"fmt"
 
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -33,18 +34,69 @@ const (
 func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate) (*metrics.MetricsData, error) {
 	data := new(metrics.MetricsData)
 	if f == JSON {
-		// A brace opens every message, and a comma separates the elements of every list.
-		messages, elements := int64(bytes.Count(body, []byte("{"))), int64(bytes.Count(body, []byte(",")))
-		if err := memory.Add(messages*messageBytes + elements*intake.BucketBytes); err != nil {
-			return nil, err
-		}
-		return data, protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
+		return data, unmarshalJSON(body, data, memory)
 	}
+
 	var packedFields int
 	if err := estimateDecodedSize(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
 		return nil, err
 	}
-	return data, proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(body, data)
+	if (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(body, data) == nil {
+		return data, nil
+	}
+
+	data.Reset()
+	return data, unmarshalRepairing(body, data.ProtoReflect(), memory)
+}
+
+func unmarshalJSON(body []byte, data *metrics.MetricsData, memory *intake.MemoryEstimate) error {
+	// A brace opens every message, and a comma separates the elements of every list.
+	messages, elements := int64(bytes.Count(body, []byte("{"))), int64(bytes.Count(body, []byte(",")))
+	if err := memory.Add(messages*messageBytes + elements*intake.BucketBytes); err != nil {
+		return err
+	}
+
+	if unmarshalValidJSON(body, data) == nil {
+		return nil
+	}
+
+	repaired, err := repairJSON(body, memory)
+	if err != nil {
+		return err
+	}
+	return unmarshalValidJSON(repaired, data)
+}
+
+// unmarshalValidJSON skips unknown fields, as OTLP requires. But if no metric remains, such a field was the content.
+func unmarshalValidJSON(body []byte, data *metrics.MetricsData) error {
+	strictErr := protojson.UnmarshalOptions{RecursionLimit: maxDepth}.Unmarshal(body, data)
+	if strictErr == nil {
+		return nil
+	}
+
+	err := protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
+	if err == nil && !hasMetrics(data) {
+		return fmt.Errorf("it has no metrics in resourceMetrics[].scopeMetrics[].metrics: %w", strictErr)
+	}
+	return err
+}
+
+func hasMetrics(data *metrics.MetricsData) bool {
+	for _, r := range data.GetResourceMetrics() {
+		for _, s := range r.GetScopeMetrics() {
+			if len(s.GetMetrics()) > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// contentOfField returns the content of a length-delimited field that protowire.ConsumeField has validated.
+func contentOfField(field []byte) []byte {
+	_, _, tagSize := protowire.ConsumeTag(field)
+	content, _ := protowire.ConsumeBytes(field[tagSize:])
+	return content
 }
 
 // estimateDecodedSize estimates the memory that the protobuf message b will need once it is
@@ -61,9 +113,8 @@ func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect
 			return protowire.ParseError(size)
 		}
 		var content []byte
-		if wireType == protowire.BytesType { // ConsumeField has validated tag and length
-			_, _, tag := protowire.ConsumeTag(b)
-			content, _ = protowire.ConsumeBytes(b[tag:])
+		if wireType == protowire.BytesType {
+			content = contentOfField(b)
 		}
 		b = b[size:]
 		switch f := fields.ByNumber(number); {

@@ -84,6 +84,29 @@ func TestDecode_AcceptsAFullCollectorBatch(t *testing.T) {
 	}
 }
 
+func TestDecode_ReportsContentInUnknownFields(t *testing.T) {
+	f := func(body, want string) {
+		t.Helper()
+		_, response, err := Decode([]byte(body), JSON, Options{})
+
+		var got string
+		if err != nil {
+			got = err.Error()
+		} else {
+			got = response.Text()
+		}
+		if !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("Decode(%s) reports %q, want %q", body, got, want)
+		}
+	}
+	f(`{}`, "")
+	f(`{"resourceMetrics":[{"scopeMetrics":[{"metrics":[]}]}]}`, "")
+	f(`{"later":1,"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","gauge":{}}]}]}]}`, "")
+	f(`{"resourceSpans":[{}]}`, "resourceSpans")
+	f(`{"resourceMetrics":[{"instrumentationLibraryMetrics":[{}]}]}`, "instrumentationLibraryMetrics")
+	f(`{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","Histogram":{}}]}]}]}`, warnNoData.Message)
+}
+
 func TestBeginsAsExport_TellsDamagedExportsFromJunk(t *testing.T) {
 	export, err := proto.Marshal(request(attrs("host.name=a"), histogram("latency", delta, fortyTwo(1))))
 	if err != nil {
