@@ -148,9 +148,9 @@ func protocolRoutes(otlpGRPC, otlpHTTP, remoteWrite http.Handler) []route.Route 
 
 	routes := []route.Route{
 		{Pattern: otlpProcedure, Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: otlpGRPC},
-		{Pattern: "/v1/metrics", Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: receiver.WriteOTLPError},
+		{Pattern: receiver.OTLPPath, Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: receiver.WriteOTLPError},
 		{
-			Pattern: "/api/v1/write", Protocol: "remote_write", SizeAdvice: receiver.RemoteWriteSizeAdvice,
+			Pattern: receiver.RemoteWritePath, Protocol: "remote_write", SizeAdvice: receiver.RemoteWriteSizeAdvice,
 			Handler: remoteWrite, WriteError: receiver.WriteRemoteWriteError,
 		},
 	}

@@ -171,6 +171,7 @@ type requestResources struct {
 	responseWriter       http.ResponseWriter
 	request              *http.Request
 	received             resend.Body      // zero unless the request is a client's write
+	compression          string           // as its sender declared it
 	firstArrival         time.Time        // of this request, or of its first attempt if it is a retried write
 	bufferedAt           time.Time        // when the upload of the body ended
 	fingerprint          writeFingerprint // 0 unless the request is a client's write
@@ -193,6 +194,7 @@ func (res *requestResources) admit(r *http.Request) error {
 		return res.reserveCapacity(r, int64(len(query.Get("message"))))
 	}
 	encoding := extractEncoding(r.Header)
+	res.compression = encoding.compression
 	if r.ContentLength == 0 {
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"compress/gzip"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
@@ -42,10 +43,19 @@ func extractEncoding(h http.Header) bodyEncoding {
 		e.envelopeSizeBytes, name = envelopeBytes, "Connect-Content-Encoding"
 	}
 	e.header = name
-	if e.compression = h.Get(name); e.compression == "gzip" {
+	if e.compression = strings.ToLower(h.Get(name)); e.compression == "gzip" {
 		h.Del(name)
 	}
 	return e
+}
+
+// DeclaredCompression returns the compression that the sender of r has declared, in lower case. It returns "gzip"
+// although admission control has removed that from the header.
+func DeclaredCompression(r *http.Request) string {
+	if res, ok := r.Context().Value(requestResourcesKey{}).(*requestResources); ok {
+		return res.compression
+	}
+	return strings.ToLower(r.Header.Get("Content-Encoding"))
 }
 
 // isGzip reports whether the message in b is compressed with gzip.
@@ -85,7 +95,7 @@ func (e bodyEncoding) decompress(b *bodyBuffer, limit int64) error {
 	z := gzipReaderPool.Get().(*gzip.Reader)
 	defer gzipReaderPool.Put(z)
 	if err := z.Reset(io.NewSectionReader(b, e.envelopeSizeBytes, compressedBytes)); err != nil {
-		return err
+		return fmt.Errorf("%s says gzip, but the body is not: %w", e.header, err)
 	}
 	var plain bodyBuffer
 	if err := plain.fillFrom(io.MultiReader(bytes.NewReader(make([]byte, e.envelopeSizeBytes)), z), e.envelopeSizeBytes+limit); err != nil {

@@ -107,10 +107,20 @@ func trackerMethodNames() []string {
 	return names
 }
 
-// NotFound responds with 404 and the list of RPCs.
-func NotFound(w http.ResponseWriter, r *http.Request) {
-	rejectRequest(w, r, http.StatusNotFound, api.FieldError(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
-		"nothing is served at %.80q; calls go to POST %sMETHOD, where METHOD is one of %s", r.Method+" "+r.URL.Path, trackerPathPrefix, strings.Join(trackerMethodNames(), ", ")))
+// NotFound responds with 404 and an advice, or else the list of RPCs. A gRPC client gets the same in its protocol.
+func NotFound(w http.ResponseWriter, r *http.Request, advice string) {
+	if advice == "" {
+		advice = fmt.Sprintf("calls go to POST %sMETHOD, where METHOD is one of %s", trackerPathPrefix, strings.Join(trackerMethodNames(), ", "))
+	}
+	err := api.FieldError(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "path", ""),
+		"nothing is served at %.80q; %s", r.Method+" "+r.URL.Path, advice)
+
+	if strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
+		rejection.RecordError(r.Context(), err)
+		_ = connect.NewErrorWriter().Write(w, r, err) // fails only if the client has disconnected
+		return
+	}
+	rejectRequest(w, r, http.StatusNotFound, err)
 }
 
 // RequirePost rejects methods other than POST. The argument payload describes the body that the

@@ -20,7 +20,7 @@ func Reject(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 		write = WriteRPCError
 	}
 	rejection.RecordError(r.Context(), err)
-	write(w, r, WithRetryHints(r.Header, err))
+	write(w, r, WithRetryHints(r.Context(), r.Header, err))
 }
 
 var rpcErrorWriter = connect.NewErrorWriter(api.Codecs()...)

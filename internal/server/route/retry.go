@@ -16,12 +16,14 @@ import (
 )
 
 // WithRetryHints adds the standard retry hints to a retryable error: the Retry-After header, and
-// for gRPC a RetryInfo detail. Without RetryInfo, OTLP exporters drop their data after
-// RESOURCE_EXHAUSTED. A permanent error is returned unchanged.
+// for gRPC a RetryInfo detail. A permanent error is returned unchanged.
+//
+// On a foreign route, the code becomes UNAVAILABLE, whose HTTP status is 503. Some OTLP exporters drop their data after
+// any other: that of Python after status 429, and that of C++ after RESOURCE_EXHAUSTED.
 //
 // Call it on the member that responds to the client. The leader cannot add the hints, because a
 // forwarded request uses another protocol.
-func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
+func WithRetryHints(ctx context.Context, request http.Header, err *connect.Error) *connect.Error {
 	detail, _ := api.FromError(err) // nil if the error has no api.ErrorDetail
 	ms := detail.GetRetryAfterMs()
 	if ms <= 0 {
@@ -30,9 +32,15 @@ func WithRetryHints(request http.Header, err *connect.Error) *connect.Error {
 		}
 		ms = api.ShortRetryMs
 	}
+
+	code := err.Code()
+	if FromContext(ctx).IsForeign {
+		code = connect.CodeUnavailable
+	}
+
 	// Add the hints to a copy of the error. Requests that were forwarded together share one error
 	// value, which must not be modified.
-	hinted := connect.NewError(err.Code(), err.Unwrap())
+	hinted := connect.NewError(code, err.Unwrap())
 	hinted.Meta().Set("Retry-After", strconv.FormatInt((ms+999)/1000, 10))
 	for _, d := range err.Details() {
 		hinted.AddDetail(d)
@@ -52,9 +60,9 @@ func RetryInterceptor() connect.Interceptor { return retryInterceptor{} }
 
 type retryInterceptor struct{}
 
-func (retryInterceptor) addRetryHints(request http.Header, err error) error {
+func (retryInterceptor) addRetryHints(ctx context.Context, request http.Header, err error) error {
 	if wire, ok := errors.AsType[*connect.Error](err); ok {
-		return WithRetryHints(request, wire)
+		return WithRetryHints(ctx, request, wire)
 	}
 	return err
 }
@@ -62,7 +70,7 @@ func (retryInterceptor) addRetryHints(request http.Header, err error) error {
 func (i retryInterceptor) WrapUnary(next connect.UnaryFunc) connect.UnaryFunc {
 	return func(ctx context.Context, r connect.AnyRequest) (connect.AnyResponse, error) {
 		res, err := next(ctx, r)
-		return res, i.addRetryHints(r.Header(), err)
+		return res, i.addRetryHints(ctx, r.Header(), err)
 	}
 }
 
@@ -72,6 +80,6 @@ func (retryInterceptor) WrapStreamingClient(next connect.StreamingClientFunc) co
 
 func (i retryInterceptor) WrapStreamingHandler(next connect.StreamingHandlerFunc) connect.StreamingHandlerFunc {
 	return func(ctx context.Context, s connect.StreamingHandlerConn) error {
-		return i.addRetryHints(s.RequestHeader(), next(ctx, s))
+		return i.addRetryHints(ctx, s.RequestHeader(), next(ctx, s))
 	}
 }

@@ -100,8 +100,8 @@ type Middleware func(next http.Handler) http.Handler
 // NewMux returns a handler that serves the routes. Each request passes through the middleware in
 // the given order. NewMux panics if a route has no permission or conflicts with another route.
 //
-// The handler notFound serves unknown paths, without middleware. It also serves requests whose
-// method the route does not accept, after the middleware.
+// The handler notFound serves unknown paths, and requests whose method the route does not accept. It runs without
+// middleware, which would blame the caller's token for a wrong address.
 func NewMux(routes []Route, notFound http.HandlerFunc, middleware ...Middleware) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/", notFound)
@@ -109,18 +109,17 @@ func NewMux(routes []Route, notFound http.HandlerFunc, middleware ...Middleware)
 		if rt.Permission == 0 {
 			panic("route: no permission for " + rt.Pattern)
 		}
-		var h http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if !rt.acceptsMethod(r.Method) {
-				notFound(w, r)
-				return
-			}
-			rt.Handler.ServeHTTP(w, r)
-		})
+		h := rt.Handler
 		for _, wrap := range slices.Backward(middleware) {
 			h = wrap(h)
 		}
 		mux.HandleFunc(rt.Pattern, func(w http.ResponseWriter, r *http.Request) {
-			h.ServeHTTP(w, r.WithContext(NewContext(r.Context(), &rt)))
+			r = r.WithContext(NewContext(r.Context(), &rt))
+			if !rt.acceptsMethod(r.Method) {
+				notFound(w, r)
+				return
+			}
+			h.ServeHTTP(w, r)
 		})
 		if root, ok := strings.CutSuffix(rt.Pattern, "/"); ok {
 			// Without this entry, ServeMux would redirect the path without a trailing slash to the

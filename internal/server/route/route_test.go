@@ -37,7 +37,7 @@ func TestNewMux_ServesOnlyListedRoutes(t *testing.T) {
 	}
 	f("GET", "/get", 200, "1/get 2/get")
 	f("HEAD", "/get", 200, "1/get 2/get")
-	f("POST", "/get", 404, "1/get 2/get")
+	f("POST", "/get", 404, "")
 	f("PUT", "/tree/leaf", 200, "1/tree/ 2/tree/")
 	f("GET", "/%74ree/leaf", 200, "1/tree/ 2/tree/")
 	f("GET", "/tree", 404, "")
@@ -68,4 +68,21 @@ func TestReject_UsesTheFormatOfTheRoute(t *testing.T) {
 	f(&Route{}, "application/json", `{"code":"resource_exhausted"`)
 	f(&Route{}, "text/plain", "busy\n")
 	f(&Route{WriteError: WriteTextError}, "application/json", "busy\n")
+}
+
+func TestReject_GivesForeignSendersTheStatusThatAllRetry(t *testing.T) {
+	f := func(contentType string, retryAfterMs int64, wantStatus int, wantGRPC string) {
+		t.Helper()
+		r := httptest.NewRequestWithContext(NewContext(t.Context(), &Route{IsForeign: true}), http.MethodPost, "/", nil)
+		r.Header.Set("Content-Type", contentType)
+		w := httptest.NewRecorder()
+		Reject(w, r, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{RetryAfterMs: retryAfterMs}, "busy"))
+
+		if grpc := w.Header().Get("Grpc-Status"); w.Code != wantStatus || grpc != wantGRPC {
+			t.Errorf("Reject(%s, retry after %d ms) = %d with gRPC status %q, want %d with %q", contentType, retryAfterMs, w.Code, grpc, wantStatus, wantGRPC)
+		}
+	}
+	f("application/x-protobuf", 1500, http.StatusServiceUnavailable, "")
+	f("application/grpc", 1500, http.StatusOK, "14")
+	f("application/grpc", 0, http.StatusOK, "8")
 }

@@ -1,6 +1,7 @@
 package receiver
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"net/http"
@@ -15,6 +16,12 @@ import (
 )
 
 const otlpProtocolName = "otlp"
+
+// OTLPPath is the path of OTLP over HTTP.
+const OTLPPath = "/v1/metrics"
+
+// OTLPPathAdvice is the remedy for an export to another path.
+const OTLPPathAdvice = "send OTLP to the path " + OTLPPath + ", with which OTEL_EXPORTER_OTLP_METRICS_ENDPOINT or the exporter's URL must end"
 
 // OTLPSizeAdvice is the remedy for an export that is too large.
 const OTLPSizeAdvice = "send smaller batches: in a Collector, set or lower send_batch_max_size of the batch processor"
@@ -35,7 +42,7 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 				return nil, nil, api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "body", ""),
 					"%v; %s", err, OTLPSizeAdvice)
 			case err != nil:
-				return nil, nil, errInvalidBody("%v", err)
+				return nil, nil, errInvalidBody("%v%s", err, describeMislabelledExport(p))
 			}
 			report := &otlpReport{Response: response, format: format, pointCount: response.RejectedCount(), metrics: m}
 			for i := range points {
@@ -46,6 +53,19 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 			return points, report, nil
 		},
 	}
+}
+
+// describeMislabelledExport returns a clause for the error if a payload is not what its headers declare, or else "".
+func describeMislabelledExport(p Payload) string {
+	switch {
+	case bytes.HasPrefix(p.Body, []byte("\x1f\x8b")):
+		return "; the body is compressed, which needs the header Content-Encoding: gzip"
+	case !p.JSON && bytes.HasPrefix(bytes.TrimSpace(p.Body), []byte("{")) && otlp.BeginsAsExport(p.Body, otlp.JSON):
+		return "; the body is JSON, which needs the header Content-Type: application/json"
+	case p.JSON && otlp.BeginsAsExport(p.Body, otlp.Protobuf):
+		return "; the body is protobuf, which needs the header Content-Type: application/x-protobuf"
+	}
+	return ""
 }
 
 func otlpFormatOf(p Payload) otlp.Format {
@@ -64,8 +84,12 @@ func readOTLP(r *http.Request) (Payload, error) {
 			"Content-Type: %.80q is neither application/x-protobuf nor application/json", r.Header.Get("Content-Type"))
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
+		advice := "set the exporter's compression to gzip or none"
+		if IsRemoteWrite(r.Header) {
+			advice += ", or " + RemoteWritePathAdvice
+		}
 		return Payload{}, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonContentType, "content_encoding", "gzip"),
-			"Content-Encoding: %.80q is not gzip", encoding)
+			"Content-Encoding: %.80q is not gzip; %s", encoding, advice)
 	}
 	body, err := io.ReadAll(r.Body)
 	return Payload{Body: body, JSON: format == otlp.JSON}, err
@@ -89,8 +113,7 @@ func writeOTLPResponse(w http.ResponseWriter, r *http.Request, body []byte) erro
 	return nil
 }
 
-// WriteOTLPError writes err as an OTLP Status message. Exporters retry only after 429, 502, 503 and
-// 504.
+// WriteOTLPError writes err as an OTLP Status message.
 func WriteOTLPError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
 	format := setOTLPContentType(w, r)
 	route.WriteErrorHeader(w, err)

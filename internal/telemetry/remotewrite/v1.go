@@ -1,6 +1,8 @@
 package remotewrite
 
 import (
+	"errors"
+
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/wire"
@@ -19,6 +21,8 @@ func DecodeV1(request []byte, o Options) (*Request, error) {
 				return d.readSeriesV1(f.Bytes)
 			case f.HasTag(3, protowire.BytesType):
 				return d.readMetadataV1(f.Bytes)
+			case f.HasTag(5, protowire.BytesType):
+				return errors.New("the body is a remote write 2.0 request, but Content-Type lacks proto=io.prometheus.write.v2.Request")
 			}
 			return nil
 		})
