@@ -13,6 +13,13 @@ import (
 // maxHealthSampleAge is how long a member's health check response and clock sample remain valid.
 const maxHealthSampleAge = 5 * healthCheckInterval
 
+const (
+	// minAgreeingVoters voters must be within clockAgreement of the median until senders go by it. Fewer would be
+	// too weak a majority against one sender.
+	minAgreeingVoters = 3
+	clockAgreement    = 5 * time.Second
+)
+
 // quorumClock provides the time that a leader writes into entries: the median wall clock of a
 // quorum. The other members report their clocks in health checks. The leader extrapolates these
 // samples with its monotonic clock, so a jump of its own wall clock does not affect them.
@@ -79,9 +86,9 @@ type memberWallClock struct {
 	unixMs int64
 }
 
-// medianWallClock returns the median of the local clock, own, and the clocks of the other voters.
-// It returns false without fresh samples from a quorum. The caller holds c.mu.
-func (c *quorumClock) medianWallClock(own int64, others []string) (memberWallClock, bool) {
+// listWallClocks returns the local clock, own, and the clocks of the other voters that have a fresh sample. The
+// caller holds c.mu.
+func (c *quorumClock) listWallClocks(own int64, others []string) []memberWallClock {
 	now := time.Now()
 	clocks := []memberWallClock{{unixMs: own}}
 	for _, id := range others {
@@ -89,6 +96,13 @@ func (c *quorumClock) medianWallClock(own int64, others []string) (memberWallClo
 			clocks = append(clocks, memberWallClock{id, s.wallMs + now.Sub(s.sampledAt).Milliseconds()})
 		}
 	}
+	return clocks
+}
+
+// medianWallClock returns the median of listWallClocks. It returns false without fresh samples from a quorum.
+// The caller holds c.mu.
+func (c *quorumClock) medianWallClock(own int64, others []string) (memberWallClock, bool) {
+	clocks := c.listWallClocks(own, others)
 	if len(clocks) < (len(others)+1)/2+1 {
 		return memberWallClock{}, false
 	}
@@ -99,6 +113,19 @@ func (c *quorumClock) medianWallClock(own int64, others []string) (memberWallClo
 	// cannot advance the log clock. The median is also always a real member's clock, so that member
 	// has no skew and can stay leader.
 	return clocks[(len(clocks)-1)/2], true
+}
+
+// agreedMs returns the median clock of a quorum, and whether at least minAgreeingVoters are close to it.
+func (c *quorumClock) agreedMs(others []string) (int64, bool) {
+	own := c.now().UnixMilli()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+
+	median, ok := c.medianWallClock(own, others)
+	agreeing := slices.DeleteFunc(c.listWallClocks(own, others), func(m memberWallClock) bool {
+		return max(m.unixMs-median.unixMs, median.unixMs-m.unixMs) > clockAgreement.Milliseconds()
+	})
+	return median.unixMs, ok && len(agreeing) >= minAgreeingVoters
 }
 
 // nowMs returns the time to write into the next log entry. The result is at least logMs, the

@@ -87,3 +87,25 @@ func TestQuorumClock_Skew(t *testing.T) {
 		f("old samples do not count", 0, "", false)
 	})
 }
+
+func TestQuorumClock_AgreementNeedsThreeVoters(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := func(want bool, skews ...time.Duration) {
+			t.Helper()
+			c := newQuorumClock(time.Now)
+			var others []string
+			for i, skew := range skews {
+				others = append(others, string(rune('b'+i)))
+				c.addSample(others[i], time.Now().Add(skew).UnixMilli(), time.Now())
+			}
+			if _, got := c.agreedMs(others); got != want {
+				t.Errorf("other voters off by %v: agreed %v, want %v", skews, got, want)
+			}
+		}
+		f(false)
+		f(false, 0)
+		f(true, time.Second, -time.Second)
+		f(false, 0, time.Minute)
+		f(true, 0, 0, time.Hour, -time.Hour)
+	})
+}

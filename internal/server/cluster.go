@@ -73,6 +73,7 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res.HeldBack = leaderStatus.GetHeldBack()
 	res.LogHolds = leaderStatus.GetLogHolds()
 	res.Limits = leaderStatus.GetLimits()
+	res.AgreedClock = leaderStatus.GetAgreedClock()
 	return res
 }
 
@@ -92,6 +93,9 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
 	}
+	if now, ok := s.raftNode.AgreedClock(); ok {
+		res.AgreedClock = timestamppb.New(now)
+	}
 	if s.hasUnprotectedMemberRoutes() {
 		res.Warnings = []string{unprotectedMembersWarning}
 	}
@@ -105,10 +109,11 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 }
 
 // nodeStatus returns the status of the Raft node, with the server's alarms about limits,
-// retention rules, certificates and tokens added.
+// clocks, retention rules, certificates and tokens added.
 func (s *Server) nodeStatus(limitAlarms []raftfsm.Alarm) raftfsm.Status {
 	st := s.raftNode.Status()
-	for _, a := range slices.Concat(limitAlarms, s.cutoffAlarms(), s.certificateAlarms(), tokenExpiryAlarms(s.raftNode.Store().Tokens(), s.raftNode.Now())) {
+	tokenAlarms := tokenExpiryAlarms(s.raftNode.Store().Tokens(), s.raftNode.Now())
+	for _, a := range slices.Concat(limitAlarms, s.ingester.ClockAlarms(), s.cutoffAlarms(), s.certificateAlarms(), tokenAlarms) {
 		if !slices.Contains(st.Alarms, a.Name) {
 			st.Alarms = append(st.Alarms, a.Name)
 		}

@@ -160,6 +160,7 @@ func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 		res.Precision = own.GetPrecision()
 		res.Tiers = own.GetTiers()
 		res.Clock = own.GetClock()
+		res.AgreedClock = own.GetAgreedClock()
 		res.ClusterFormat = own.GetClusterFormat()
 		if own != nil {
 			res.MaxRequestsIsFinal = own.MaxRequestsIsFinal

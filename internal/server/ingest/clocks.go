@@ -1,13 +1,72 @@
 package ingest
 
 import (
+	"fmt"
 	"slices"
 	"time"
+
+	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// clockAlarmDuration is how long the alarm clock_behind outlasts the last write that had to wait. It must exceed the
+// back-off of a client.
+const clockAlarmDuration = 30 * time.Second
+
+// clockAlarm describes a write that had to wait for the log clock.
+type clockAlarm struct {
+	text     string
+	raisedAt time.Time
+	start    int64 // of the bucket that was too new
+}
+
+// checkClocks returns a temporary error if an entry is too new for the log clock, but not for the clock of its sender.
+// Either clock may be wrong, and a rejection would destroy the values. It runs on the leader, and report may be nil.
+func (in *Ingester) checkClocks(v *validate.Validator, report *dmtv1.ClockReport, batches []*dmtv1.Batch) error {
+	if report == nil || v.ClockUnsynced {
+		return nil
+	}
+	in.Node.ObserveSenderClock(report.GetSentMs())
+
+	// An idle log clock lags by some seconds.
+	logClock := time.UnixMilli(in.Node.ClockMs())
+	senderClock := time.UnixMilli(report.GetSentMs() + report.GetCorrectionMs())
+	if senderClock.Sub(logClock) <= 2*api.MaxClockSkew {
+		return nil
+	}
+
+	newestStart := senderClock.Add(window.MaxFuture).Unix()
+	for _, b := range batches {
+		for _, e := range b.GetEntries() {
+			if !v.IsTooNew(e.GetStart()) || e.GetStart() > newestStart || window.CheckNode(e.GetNode()) != nil {
+				continue
+			}
+
+			text := fmt.Sprintf("the cluster's clock is %s, but that of the node %q is %s, so its values wait: correct the clock that is wrong",
+				window.FormatTime(logClock.Unix()), e.GetNode(), window.FormatTime(senderClock.Unix()))
+			in.clockAlarm.Store(&clockAlarm{text: text, raisedAt: time.Now(), start: e.GetStart()})
+
+			detail := api.ErrorDetail{Reason: api.ReasonClusterClockBehind, RetryAfterMs: api.ShortRetryMs}
+			return api.Error(connect.CodeResourceExhausted, detail, "%s", text)
+		}
+	}
+	return nil
+}
+
+// ClockAlarms returns the alarm clock_behind while writes wait for the log clock.
+func (in *Ingester) ClockAlarms() []raftfsm.Alarm {
+	a := in.clockAlarm.Load()
+	if a == nil || time.Since(a.raisedAt) > clockAlarmDuration || a.start <= in.Node.ClockMs()/1000 {
+		return nil
+	}
+	return []raftfsm.Alarm{{Name: "clock_behind", Text: a.text}}
+}
 
 // maxMistimedNodes bounds the nodes of one request that are listed with a wrong clock. With more, a process
 // that records for thousands of nodes would displace the other senders.

@@ -4,6 +4,7 @@ package ingest
 
 import (
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -31,6 +32,7 @@ type Ingester struct {
 	sendSpread       spreadEstimator
 	producers        producerPool
 	requestIDQuota   requestIDQuota
+	clockAlarm       atomic.Pointer[clockAlarm] // the latest write that had to wait for the log clock
 }
 
 // New returns an Ingester, which the caller must close.
@@ -70,9 +72,11 @@ func (in *Ingester) NewValidator() (validate.Validator, error) {
 	// synchronised for the rest of the Raft term, so the reading that follows is valid.
 	unsynced := !in.Node.ClockSettled()
 	validator := validate.NewValidator(cluster, in.Node.ClockMs())
-	// Keep rejecting writes to expired buckets, even after the retention has grown or the clock was
-	// set back.
-	validator.OldestStart = max(validator.OldestStart, in.Node.Store().KeptFrom())
+
+	// A jump of the log clock expires nothing, so it must not make values too old either. But keep rejecting writes
+	// to expired buckets, even after the retention has grown or the clock was set back.
+	expiryMs, _ := in.Node.Store().ClockHeld()
+	validator.OldestStart = max(cluster.Tiers.MaxPast(expiryMs/1000), in.Node.Store().KeptFrom())
 	validator.RetentionRules = in.Node.Store().RetentionRules()
 	validator.ClockUnsynced = unsynced
 	return validator, nil

@@ -13,7 +13,7 @@ import (
 // maxClockRows bounds the rows of wrong clocks, which displace no other rows. More would lengthen a listing.
 const maxClockRows = 1024
 
-const clockRemedy = "the sender's clock is wrong by about the lag, so its values land in other windows; synchronise it, for example by NTP"
+const clockRemedy = "the sender's clock is wrong by about the lag, so its values can land in other windows; synchronise it, for example by NTP"
 
 // clockKey identifies a row of a wrong clock.
 type clockKey struct{ name, node, reason string }

@@ -86,7 +86,7 @@ func (BatchResult_Status) EnumDescriptor() ([]byte, []int) {
 type IngestRequest struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Batches []*Batch               `protobuf:"bytes,1,rep,name=batches,proto3" json:"batches,omitempty"`
-	// Set only while the client's clock seems wrong. Retries may differ in it.
+	// Retries may differ in it.
 	Clock *ClockReport `protobuf:"bytes,2,opt,name=clock,proto3" json:"clock,omitempty"`
 	// Set only after the client has lost values. A member reads the first 2,048, and counts them if the first batch is
 	// newly ingested.
@@ -235,13 +235,16 @@ func (x *LossReport) GetMayBeCounted() bool {
 	return false
 }
 
-// A client's report that its clock differs from the log clock. It affects only the table of senders.
+// A client's report of its clock. If an entry is too new for the log clock but not for the client's, the request fails
+// with the temporary error cluster_clock_behind, and nothing is ingested.
 type ClockReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The client's clock was at least this far ahead at its last response, or behind if negative.
+	// The client's clock was at least this far ahead at its last response, or behind if negative. 0 if it seemed right.
 	AheadMs int64 `protobuf:"zigzag64,1,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
 	// The client's clock at the start of this attempt, in Unix milliseconds.
-	SentMs        int64 `protobuf:"zigzag64,2,opt,name=sent_ms,json=sentMs,proto3" json:"sent_ms,omitempty"`
+	SentMs int64 `protobuf:"zigzag64,2,opt,name=sent_ms,json=sentMs,proto3" json:"sent_ms,omitempty"`
+	// The time by which the client dates its values, minus sent_ms.
+	CorrectionMs  int64 `protobuf:"zigzag64,3,opt,name=correction_ms,json=correctionMs,proto3" json:"correction_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -286,6 +289,13 @@ func (x *ClockReport) GetAheadMs() int64 {
 func (x *ClockReport) GetSentMs() int64 {
 	if x != nil {
 		return x.SentMs
+	}
+	return 0
+}
+
+func (x *ClockReport) GetCorrectionMs() int64 {
+	if x != nil {
+		return x.CorrectionMs
 	}
 	return 0
 }
@@ -777,8 +787,10 @@ type IngestResponse struct {
 	SendSpreadMs uint32 `protobuf:"varint,5,opt,name=send_spread_ms,json=sendSpreadMs,proto3" json:"send_spread_ms,omitempty"`
 	// Set if clock_ms may be far behind the members' clocks, as right after an outage.
 	ClockUnsettled *bool `protobuf:"varint,6,opt,name=clock_unsettled,json=clockUnsettled,proto3,oneof" json:"clock_unsettled,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set if clock_ms is as certain as StatusResponse.agreed_clock.
+	ClockAgreed   *bool `protobuf:"varint,7,opt,name=clock_agreed,json=clockAgreed,proto3,oneof" json:"clock_agreed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *IngestResponse) Reset() {
@@ -849,6 +861,13 @@ func (x *IngestResponse) GetSendSpreadMs() uint32 {
 func (x *IngestResponse) GetClockUnsettled() bool {
 	if x != nil && x.ClockUnsettled != nil {
 		return *x.ClockUnsettled
+	}
+	return false
+}
+
+func (x *IngestResponse) GetClockAgreed() bool {
+	if x != nil && x.ClockAgreed != nil {
+		return *x.ClockAgreed
 	}
 	return false
 }
@@ -9024,8 +9043,11 @@ type StatusResponse struct {
 	// Set for writers: the error max_requests of AddValues proves that the request was not ingested. Clients of
 	// 0.10.2 read it, and otherwise do not call AddValues.
 	MaxRequestsIsFinal *bool `protobuf:"varint,71,opt,name=max_requests_is_final,json=maxRequestsIsFinal,proto3,oneof" json:"max_requests_is_final,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Set if at least three voters agree on the present time. A client with another clock then dates its
+	// values by this one.
+	AgreedClock   *timestamppb.Timestamp `protobuf:"bytes,72,opt,name=agreed_clock,json=agreedClock,proto3" json:"agreed_clock,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatusResponse) Reset() {
@@ -9280,6 +9302,13 @@ func (x *StatusResponse) GetMaxRequestsIsFinal() bool {
 		return *x.MaxRequestsIsFinal
 	}
 	return false
+}
+
+func (x *StatusResponse) GetAgreedClock() *timestamppb.Timestamp {
+	if x != nil {
+		return x.AgreedClock
+	}
+	return nil
 }
 
 type GatewayStatus struct {
@@ -15707,10 +15736,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06points\x18\x04 \x01(\rR\x06points\x12\x16\n" +
 	"\x06values\x18\x05 \x01(\x04R\x06values\x12$\n" +
-	"\x0emay_be_counted\x18\x06 \x01(\bR\fmayBeCounted\"A\n" +
+	"\x0emay_be_counted\x18\x06 \x01(\bR\fmayBeCounted\"f\n" +
 	"\vClockReport\x12\x19\n" +
 	"\bahead_ms\x18\x01 \x01(\x12R\aaheadMs\x12\x17\n" +
-	"\asent_ms\x18\x02 \x01(\x12R\x06sentMs\"F\n" +
+	"\asent_ms\x18\x02 \x01(\x12R\x06sentMs\x12#\n" +
+	"\rcorrection_ms\x18\x03 \x01(\x12R\fcorrectionMs\"F\n" +
 	"\x11PeerIngestRequest\x121\n" +
 	"\brequests\x18\x01 \x03(\v2\x15.dmt.v1.IngestRequestR\brequests\"H\n" +
 	"\x12PeerIngestResponse\x122\n" +
@@ -15742,7 +15772,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x16\n" +
 	"\x06sketch\x18\x04 \x01(\fR\x06sketch\x12\x17\n" +
-	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\xff\x01\n" +
+	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\xb8\x02\n" +
 	"\x0eIngestResponse\x12-\n" +
 	"\aresults\x18\x01 \x03(\v2\x13.dmt.v1.BatchResultR\aresults\x12\x19\n" +
 	"\bclock_ms\x18\x02 \x01(\x12R\aclockMs\x12\x1c\n" +
@@ -15750,8 +15780,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x04 \x01(\tR\tclusterId\x12$\n" +
 	"\x0esend_spread_ms\x18\x05 \x01(\rR\fsendSpreadMs\x12,\n" +
-	"\x0fclock_unsettled\x18\x06 \x01(\bH\x00R\x0eclockUnsettled\x88\x01\x01B\x12\n" +
-	"\x10_clock_unsettled\"\x90\x02\n" +
+	"\x0fclock_unsettled\x18\x06 \x01(\bH\x00R\x0eclockUnsettled\x88\x01\x01\x12&\n" +
+	"\fclock_agreed\x18\a \x01(\bH\x01R\vclockAgreed\x88\x01\x01B\x12\n" +
+	"\x10_clock_unsettledB\x0f\n" +
+	"\r_clock_agreed\"\x90\x02\n" +
 	"\vBatchResult\x122\n" +
 	"\x06status\x18\x01 \x01(\x0e2\x1a.dmt.v1.BatchResult.StatusR\x06status\x12\x1a\n" +
 	"\baccepted\x18\x02 \x01(\x04R\baccepted\x12)\n" +
@@ -16557,7 +16589,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bquantile\x18\x03 \x01(\v2\x18.dmt.v1.QuantileEstimateR\bquantile\"=\n" +
 	"\rStatusRequest\x12\x1f\n" +
 	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
-	"\t_clusters\"\xe8\t\n" +
+	"\t_clusters\"\xa7\n" +
+	"\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -16594,7 +16627,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0fcontinuing_loss\x18= \x03(\tR\x0econtinuingLoss\x12/\n" +
 	"\agateway\x18> \x01(\v2\x15.dmt.v1.GatewayStatusR\agateway\x12%\n" +
 	"\x0ereusable_bytes\x18F \x01(\x03R\rreusableBytes\x126\n" +
-	"\x15max_requests_is_final\x18G \x01(\bH\x01R\x12maxRequestsIsFinal\x88\x01\x01B\x15\n" +
+	"\x15max_requests_is_final\x18G \x01(\bH\x01R\x12maxRequestsIsFinal\x88\x01\x01\x12=\n" +
+	"\fagreed_clock\x18H \x01(\v2\x1a.google.protobuf.TimestampR\vagreedClockB\x15\n" +
 	"\x13_failures_toleratedB\x18\n" +
 	"\x16_max_requests_is_final\"B\n" +
 	"\rGatewayStatus\x121\n" +
@@ -17626,200 +17660,201 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	194, // 193: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	107, // 194: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	102, // 195: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	103, // 196: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	101, // 197: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	106, // 198: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	194, // 199: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	191, // 200: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	112, // 201: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	121, // 202: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	194, // 203: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	194, // 204: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	194, // 205: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	121, // 206: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	127, // 207: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	138, // 208: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	133, // 209: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	133, // 210: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	133, // 211: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	137, // 212: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	194, // 213: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	194, // 214: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	194, // 215: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 216: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	194, // 217: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 218: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	194, // 219: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	194, // 220: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	112, // 221: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	147, // 222: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	148, // 223: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	153, // 224: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	154, // 225: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	194, // 226: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	157, // 227: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	158, // 228: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	194, // 229: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	111, // 230: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 231: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	194, // 232: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	194, // 233: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	196, // 234: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	196, // 235: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	161, // 236: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 237: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 238: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	196, // 239: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	196, // 240: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	166, // 241: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	165, // 242: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	166, // 243: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	165, // 244: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	192, // 245: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	166, // 246: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	108, // 247: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	166, // 248: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	172, // 249: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	173, // 250: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	176, // 251: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	177, // 252: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	195, // 253: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 254: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	194, // 255: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	176, // 256: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	194, // 257: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	184, // 258: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	194, // 259: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 260: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	195, // 261: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 262: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	195, // 263: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	182, // 264: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	195, // 265: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	194, // 266: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	183, // 267: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	183, // 268: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	193, // 269: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	194, // 270: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	194, // 271: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	194, // 272: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	185, // 273: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	185, // 274: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 275: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 276: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	194, // 277: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	194, // 278: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 279: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 280: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 281: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 282: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 283: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 284: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 285: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 286: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 287: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 288: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 289: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 290: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 291: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 292: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 293: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 294: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	174, // 295: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 296: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 297: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 298: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 299: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 300: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 301: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 302: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	180, // 303: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	100, // 304: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	113, // 305: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	115, // 306: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	117, // 307: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	130, // 308: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	131, // 309: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	134, // 310: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	135, // 311: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	139, // 312: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	141, // 313: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	142, // 314: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	119, // 315: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	122, // 316: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	123, // 317: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	143, // 318: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	145, // 319: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 320: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	155, // 321: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	149, // 322: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	151, // 323: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	163, // 324: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	167, // 325: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	169, // 326: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 327: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	162, // 328: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	125, // 329: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	128, // 330: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	178, // 331: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 332: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 333: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 334: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 335: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 336: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 337: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 338: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 339: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 340: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 341: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 342: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 343: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 344: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 345: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 346: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	175, // 347: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 348: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 349: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 350: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 351: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 352: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 353: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 354: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	181, // 355: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	101, // 356: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	114, // 357: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	116, // 358: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	118, // 359: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	132, // 360: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	132, // 361: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	136, // 362: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	136, // 363: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	140, // 364: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	140, // 365: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	140, // 366: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	120, // 367: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	121, // 368: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	124, // 369: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	144, // 370: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	146, // 371: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 372: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	156, // 373: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	150, // 374: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	152, // 375: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	164, // 376: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	168, // 377: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	170, // 378: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 379: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	147, // 380: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	126, // 381: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	129, // 382: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	179, // 383: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 384: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	333, // [333:385] is the sub-list for method output_type
-	281, // [281:333] is the sub-list for method input_type
-	281, // [281:281] is the sub-list for extension type_name
-	281, // [281:281] is the sub-list for extension extendee
-	0,   // [0:281] is the sub-list for field type_name
+	194, // 196: dmt.v1.StatusResponse.agreed_clock:type_name -> google.protobuf.Timestamp
+	103, // 197: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	101, // 198: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	106, // 199: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	194, // 200: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	191, // 201: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	112, // 202: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	121, // 203: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	194, // 204: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	194, // 205: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	194, // 206: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	121, // 207: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	127, // 208: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	138, // 209: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	133, // 210: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	133, // 211: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	133, // 212: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	137, // 213: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	194, // 214: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	194, // 215: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	194, // 216: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 217: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	194, // 218: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	194, // 219: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	194, // 220: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	194, // 221: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	112, // 222: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	147, // 223: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	148, // 224: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	153, // 225: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	154, // 226: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	194, // 227: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	157, // 228: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	158, // 229: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	194, // 230: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	111, // 231: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 232: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	194, // 233: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	194, // 234: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	196, // 235: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	196, // 236: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	161, // 237: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 238: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 239: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	196, // 240: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	196, // 241: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	166, // 242: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	165, // 243: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	166, // 244: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	165, // 245: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	192, // 246: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	166, // 247: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	108, // 248: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	166, // 249: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	172, // 250: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	173, // 251: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	176, // 252: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	177, // 253: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	195, // 254: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	194, // 255: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	194, // 256: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	176, // 257: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	194, // 258: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	184, // 259: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	194, // 260: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	194, // 261: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	195, // 262: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	195, // 263: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	195, // 264: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	182, // 265: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	195, // 266: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	194, // 267: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	183, // 268: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	183, // 269: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	193, // 270: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	194, // 271: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	194, // 272: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	194, // 273: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	185, // 274: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	185, // 275: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 276: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 277: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	194, // 278: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	194, // 279: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 280: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 281: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 282: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 283: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 284: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 285: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 286: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 287: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 288: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 289: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 290: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 291: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 292: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 293: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 294: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 295: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	174, // 296: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 297: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 298: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 299: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 300: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 301: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 302: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 303: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	180, // 304: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	100, // 305: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	113, // 306: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	115, // 307: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	117, // 308: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	130, // 309: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	131, // 310: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	134, // 311: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	135, // 312: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	139, // 313: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	141, // 314: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	142, // 315: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	119, // 316: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	122, // 317: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	123, // 318: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	143, // 319: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	145, // 320: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 321: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	155, // 322: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	149, // 323: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	151, // 324: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	163, // 325: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	167, // 326: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	169, // 327: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 328: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	162, // 329: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	125, // 330: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	128, // 331: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	178, // 332: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 333: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	11,  // 334: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 335: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 336: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 337: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 338: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 339: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 340: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 341: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 342: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 343: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 344: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 345: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 346: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 347: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	175, // 348: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 349: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 350: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 351: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 352: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 353: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 354: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 355: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	181, // 356: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	101, // 357: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	114, // 358: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	116, // 359: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	118, // 360: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	132, // 361: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	132, // 362: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	136, // 363: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	136, // 364: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	140, // 365: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	140, // 366: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	140, // 367: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	120, // 368: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	121, // 369: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	124, // 370: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	144, // 371: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	146, // 372: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 373: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	156, // 374: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	150, // 375: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	152, // 376: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	164, // 377: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	168, // 378: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	170, // 379: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 380: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	147, // 381: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	126, // 382: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	129, // 383: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	179, // 384: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 385: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	334, // [334:386] is the sub-list for method output_type
+	282, // [282:334] is the sub-list for method input_type
+	282, // [282:282] is the sub-list for extension type_name
+	282, // [282:282] is the sub-list for extension extendee
+	0,   // [0:282] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
