@@ -69,7 +69,7 @@ func adaptAttempt(next connect.UnaryFunc) connect.UnaryFunc {
 // errOutcomeUnknown is returned when the context ends before a call has succeeded or been rejected.
 var errOutcomeUnknown = errors.New("gave up")
 
-// errWithdrawn is returned when retryPolicy.shouldWithdraw ends a call.
+// errWithdrawn is returned when retryPolicy.shouldWithdraw or shouldRebuild ends a call.
 var errWithdrawn = errors.New("withdrawn")
 
 // retryPolicy controls how a call is retried. By default it is a background request, which is
@@ -85,6 +85,8 @@ type retryPolicy struct {
 
 	// shouldWithdraw, if not nil, can end the call before an attempt, unless an earlier one has sent the whole request.
 	shouldWithdraw func() bool
+	// shouldRebuild, if not nil, can end the call likewise after the cluster has found the request too new.
+	shouldRebuild func() bool
 }
 
 // callWithRetries calls f on one member after another until it succeeds, is permanently rejected,
@@ -98,7 +100,7 @@ func callWithRetries[R any](ctx context.Context, c *clusterConn, p retryPolicy, 
 		if !ok {
 			break
 		}
-		if p.shouldWithdraw != nil && !r.wasSent.Load() && p.shouldWithdraw() {
+		if r.isWithdrawn() {
 			upload.end(errWithdrawn)
 			return zero, errWithdrawn
 		}
@@ -160,6 +162,15 @@ type retrier struct {
 
 	// learnedLeader, if not nil, gets the next attempt. Later calls begin at a configured member again.
 	learnedLeader *member
+}
+
+// isWithdrawn reports whether the policy ends the call before its next attempt.
+func (r *retrier) isWithdrawn() bool {
+	p := r.policy
+	if p.shouldRebuild != nil && classifyError(r.lastErr).reason == api.ReasonClusterClockBehind {
+		return p.shouldRebuild()
+	}
+	return p.shouldWithdraw != nil && !r.wasSent.Load() && p.shouldWithdraw()
 }
 
 // pickMember returns the member for an attempt, and the turn of clusterConn.pickMember. preferred is true if the

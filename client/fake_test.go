@@ -44,6 +44,7 @@ type fakeCluster struct {
 	sendSpreadMs uint32
 	statusCalls  int
 	clockLag     time.Duration // how far the log clock is behind the real time
+	agreesOnTime bool          // three voters agree on the log clock
 	applied      int           // number of applied batches
 	emptyBatches int
 	losses       []*dmtv1.LossReport // those that came with a new batch
@@ -53,6 +54,8 @@ type fakeCluster struct {
 
 	maxRequestBytes int // 0 means no limit
 
+	// checkRequest, if set, can reject a request before its batches are looked at.
+	checkRequest func(*dmtv1.IngestRequest) error
 	// admit, if set, can reject a whole batch before it is applied.
 	admit func(*dmtv1.Batch) error
 	// admitEntry, if set, rejects an entry by returning a reason.
@@ -78,12 +81,16 @@ func (f *fakeCluster) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.Stat
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.statusCalls++
-	return &dmtv1.StatusResponse{
-		ClusterId: f.id, Id: "m1", LeaderId: "m1", Precision: uint32(f.precision), Clock: timestamppb.Now(),
+	res := &dmtv1.StatusResponse{
+		ClusterId: f.id, Id: "m1", LeaderId: "m1", Precision: uint32(f.precision), Clock: timestamppb.New(time.Now().Add(-f.clockLag)),
 		Tiers:   []*dmtv1.Tier{{Width: "10s", KeepNode: "6h", KeepFleet: "7d"}},
 		Members: []*dmtv1.Member{{Id: "m1", ClockSkewMs: -3}},
 		Version: release.Current,
-	}, nil
+	}
+	if f.agreesOnTime {
+		res.AgreedClock = res.Clock
+	}
+	return res, nil
 }
 
 func (f *fakeCluster) Ingest(_ context.Context, r *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
@@ -91,6 +98,12 @@ func (f *fakeCluster) Ingest(_ context.Context, r *dmtv1.IngestRequest) (*dmtv1.
 	defer f.mu.Unlock()
 	res := &dmtv1.IngestResponse{ClockMs: time.Now().Add(-f.clockLag).UnixMilli(), Precision: uint32(f.precision), ClusterId: f.id}
 	res.SendSpreadMs = f.sendSpreadMs
+	res.ClockAgreed = new(f.agreesOnTime)
+	if f.checkRequest != nil {
+		if err := f.checkRequest(r); err != nil {
+			return nil, err
+		}
+	}
 	if f.maxRequestBytes > 0 && proto.Size(r) > f.maxRequestBytes {
 		return nil, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonTooLarge}, "too large")
 	}

@@ -141,7 +141,7 @@ func (s *flushedLocalValues) addValues(bucketStart int64, vs []int64) {
 		_ = h.unlockAndRejectValues(uint64(len(vs))) // the loss is recorded, and AddInt cannot return an error
 		return
 	}
-	h.openTimestampedBucket(bucketStart).recorder.AddInts(vs)
+	h.openTimestampedBucket(presentKey(bucketStart)).recorder.AddInts(vs)
 	h.mu.Unlock()
 }
 

@@ -35,7 +35,6 @@ type sender struct {
 	burst       burstDetector
 	metrics     metricTable
 	clock       *waitClock // restarted by each completed batch
-	skew        clockSkew
 
 	ctx          context.Context // cancelled by Close to stop background work
 	cancel       context.CancelFunc
@@ -81,7 +80,7 @@ type sender struct {
 	reporterRunning       bool // a goroutine is running deliverReports
 	reportingStopped      bool // Close has made the last calls of OnDrop and OnCoarsen
 	warnedAfterClose      bool // the warning about values added after Close was logged
-	steps                 stepDetector
+	nodeClock             nodeClock
 	stats                 Stats
 }
 
@@ -97,11 +96,12 @@ func newSender(conn *clusterConn, o Options) *sender {
 		sources:      make(map[*sourceState]struct{}),
 		losses:       lossIndex{bySource: make(map[weak.Pointer[sourceState]]*lostValueTotals)},
 		producer:     newProducer(),
-		steps:        stepDetector{origin: time.Now()},
+		nodeClock:    nodeClock{steps: stepDetector{origin: time.Now()}},
 		batchDone:    make(chan struct{}),
 
 		batchesInFlight: make(map[*batch]struct{}),
 	}
+	s.nodeClock.steps.last = s.readClocks()
 	s.burst.init()
 	s.metrics = metricTable{limit: o.MaxMetrics, log: o.Logger, useByMetric: make(map[window.Metric]*metricUse)}
 	s.recoveredSource = sourceState{sender: s, source: emptyValueSource{}, flushEvery: o.FlushEvery}

@@ -94,6 +94,7 @@ type mergeKey struct {
 	metric      window.Metric
 	node        string
 	bucketStart int64
+	dating      dating
 
 	// While the spool is unwritable, it holds back its deltas. Merging one of them with a new delta
 	// would either delay the new values, or send values that a restart sends again.
@@ -102,7 +103,7 @@ type mergeKey struct {
 
 // mergeKeyOf returns the key of d among buckets of the given width. The caller holds sender.mu.
 func (s *sender) mergeKeyOf(d *delta, width window.Width) mergeKey {
-	return mergeKey{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart), s.spoolHoldOf(d)}
+	return mergeKey{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart), d.dating, s.spoolHoldOf(d)}
 }
 
 // mergeIntoWiderBuckets saves memory by merging the queued deltas of each series into buckets of
@@ -152,6 +153,7 @@ func (s *sender) mergeIntoWiderBuckets(targets map[mergeKey]*delta, width window
 // times differ, dst becomes that bucket, and the values that move are added to the report.
 func (s *sender) widenAndMerge(dst, src *delta, width window.Width, moved *Coarsened) bool {
 	ownValues := dst.valueCount
+	ownEnd := dst.bucketStart + int64(dst.widenedBucketSeconds)
 	if !s.mergeDeltaInto(dst, src) {
 		return false
 	}
@@ -166,8 +168,11 @@ func (s *sender) widenAndMerge(dst, src *delta, width window.Width, moved *Coars
 	if src.bucketStart != wideStart {
 		moved.add(width, wideStart, src.valueCount)
 	}
+
+	// A wide bucket that was dated afterwards can reach into the next one.
+	end := max(wideStart+int64(width), ownEnd, src.bucketStart+int64(src.widenedBucketSeconds))
 	dst.bucketStart = wideStart
-	dst.widenedBucketSeconds = max(dst.widenedBucketSeconds, int32(width))
+	dst.widenedBucketSeconds = int32(min(end-wideStart, int64(window.Day)))
 	return true
 }
 

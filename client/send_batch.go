@@ -97,7 +97,7 @@ func (s *sender) startQueuedBatches() {
 		if len(s.queue.readyDeltas) == 0 && !needsEmptyBatch {
 			return
 		}
-		if !s.clusterInfo.isFresh(time.Now()) {
+		if !s.clusterInfo.isFresh(time.Now()) || s.nodeClock.needsStatus {
 			if !s.isFetchingClusterInfo {
 				s.isFetchingClusterInfo = true
 				s.wg.Go(s.fetchClusterInfo)
@@ -159,7 +159,7 @@ func (s *sender) newBatch() *batch {
 		clusterInfo:       s.clusterInfo,
 		producerAckedSeq:  s.producer.ackedSeq(),
 		lostBatchesReport: s.producer.replacedProducer.toProto(s.clusterInfo.id, now),
-		createdUnix:       now.Unix(),
+		createdUnix:       s.now().Unix(),
 	}
 }
 
@@ -217,6 +217,10 @@ func (s *sender) fetchClusterInfo() {
 	if err != nil {
 		return // the client is closed
 	}
+	if s.clusterInfo.isFresh(time.Now()) {
+		s.startQueuedBatches() // only the clock was needed
+		return
+	}
 	if s.producer.hasNoPendingBatches() {
 		s.startNextProducer()
 	} else {
@@ -246,7 +250,9 @@ func (s *sender) requestWriteStatus(ctx context.Context, m *member) (*dmtv1.Stat
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
 	}
 
-	s.skew.observeStatus(sentAt, res)
+	if err := s.observeStatus(sentAt, res); err != nil {
+		return nil, err
+	}
 	return res, nil
 }
 
@@ -360,7 +366,10 @@ func (s *sender) shouldWithdraw(b *batch) bool {
 func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch, losses []*dmtv1.LossReport, shouldWithdraw func() bool) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}, Losses: losses}
 	policy := retryPolicy{maybeApplied: &b.maybeIngested, batchBytes: int64(proto.Size(request)), clock: s.clock, shouldWithdraw: shouldWithdraw}
-	res, err := callWithRetries(s.ctx, s.conn, policy, s.withClockCheck(request, newIngestAttempt(request)))
+	if shouldWithdraw != nil {
+		policy.shouldRebuild = func() bool { return s.shouldRebuild(b) }
+	}
+	res, err := callWithRetries(s.ctx, s.conn, policy, s.withClockCheck(b, request, newIngestAttempt(request)))
 	if err != nil {
 		return nil, err
 	}

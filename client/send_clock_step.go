@@ -6,7 +6,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
-// stepDetector holds the state of checkClockStep.
+// stepDetector notices that the wall clock has been set.
 type stepDetector struct {
 	origin        time.Time // of clockReading.monotonic
 	last          clockReading
@@ -15,7 +15,7 @@ type stepDetector struct {
 
 // clockReading holds the node's clocks at one moment.
 type clockReading struct {
-	wall      time.Time // without a monotonic reading; zero if the clocks were not read
+	wall      time.Time
 	monotonic time.Duration
 	uptime    time.Duration // unlike monotonic, it advances during a suspend; 0 if unknown
 }
@@ -23,28 +23,63 @@ type clockReading struct {
 // stepSince returns how far the wall clock has been set forward since an earlier reading, or back if
 // negative. It returns 0 if that is tolerable.
 func (r clockReading) stepSince(earlier clockReading) time.Duration {
-	elapsed := r.wall.Sub(earlier.wall)
+	elapsed := r.wall.Round(0).Sub(earlier.wall.Round(0))
 	step := elapsed - (r.monotonic - earlier.monotonic)
 	wasSuspended := r.uptime != 0 && (elapsed-(r.uptime-earlier.uptime)).Abs() <= api.MaxClockSkew
 
-	if earlier.wall.IsZero() || step.Abs() <= api.MaxClockSkew || wasSuspended {
+	if step.Abs() <= api.MaxClockSkew || wasSuspended {
 		return 0
 	}
 	return step
 }
 
-// checkClockStep logs a step of the clock while values are unsent. Their times may be wrong, and the
-// cluster cannot notice that once the clock is right. The caller holds sender.mu.
-func (s *sender) checkClockStep() {
-	d := &s.steps
-	now := clockReading{wall: s.now().Round(0), monotonic: time.Since(d.origin), uptime: readUptime()}
-	step := now.stepSince(d.last)
-	d.last = now
+func (s *sender) readClocks() clockReading {
+	return clockReading{wall: s.now(), monotonic: time.Since(s.nodeClock.steps.origin), uptime: readUptime()}
+}
 
-	// A process that is frozen between its calls may see a step every time.
-	if step == 0 || s.queue.pendingBytes == 0 || now.monotonic < d.nextWarningAt {
+// hasUnhandledStep reports whether the clock has been set since the current bucket began. The caller holds sender.mu.
+func (s *sender) hasUnhandledStep() bool {
+	return s.readClocks().stepSince(s.nodeClock.steps.last) != 0
+}
+
+// handleClockStep ends the current bucket if the clock has been set. The caller holds no lock.
+func (s *sender) handleClockStep() {
+	s.mu.Lock()
+	hasStep := s.hasUnhandledStep()
+	s.mu.Unlock()
+
+	if hasStep {
+		s.drainMu.Lock()
+		defer s.drainMu.Unlock()
+		s.rotateBucket()
+	}
+}
+
+// beginClockPeriod adapts the offset and the undated values if the clock has been set before the reading now. All
+// values from before that reading must have been queued. The caller holds sender.mu.
+func (s *sender) beginClockPeriod(now clockReading) {
+	c := &s.nodeClock
+	step := now.stepSince(c.steps.last)
+	c.steps.last = now
+	if step == 0 {
 		return
 	}
-	d.nextWarningAt = now.monotonic + time.Minute
-	s.log.Warn("local clock has jumped; if it was wrong before, unsent values will land in other windows", "step", step.Round(time.Second))
+
+	// A step forward may also be the end of a freeze, which leaves the earlier times right. But a node that has never
+	// reached its cluster has more likely just reached its time server.
+	if step < 0 || !c.wasKnown && s.conn.lastError() != nil {
+		s.shiftDeltas(undated, step, undated)
+	}
+
+	if c.wasKnown {
+		c.offset = roundToBuckets(c.offset - step)
+	}
+	c.isKnown = c.isKnown && step < 0
+	c.needsStatus = !c.isKnown && c.wasAgreed
+
+	// A process that is frozen between its calls may see a step every time.
+	if s.queue.pendingBytes > 0 && now.monotonic >= c.steps.nextWarningAt {
+		c.steps.nextWarningAt = now.monotonic + time.Minute
+		s.log.Warn("local clock has jumped", "step", step.Round(time.Second))
+	}
 }

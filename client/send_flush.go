@@ -27,7 +27,7 @@ func (s *sender) registerSource(a *sourceState) bool {
 		s.openBucketStart = bucketStartOf(now)
 		s.lockFreeOpenBucketStart.Store(s.openBucketStart)
 		s.setRotationDeadline(s.openBucketStart)
-		s.checkClockStep()
+		s.beginClockPeriod(s.readClocks())
 		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
 	}
@@ -156,7 +156,6 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 		a.moveDeltasToSendQueue()
 		s.scheduleFlush(a, now)
 	}
-	s.checkClockStep()
 	s.dropExpiredSpoolData(now)
 	s.startQueuedBatches()
 	s.removeClosedSources()
@@ -175,12 +174,13 @@ func (s *sender) rotateAndFlushDue() time.Duration {
 func (s *sender) rotateBucket() time.Time {
 	// Read the clock under drainMu. A time from before the wait for the lock could reopen a bucket
 	// that another goroutine has ended meanwhile.
-	now := s.now()
+	reading := s.readClocks()
+	now := reading.wall
 	start := bucketStartOf(now)
 
 	s.mu.Lock()
 	old := s.openBucketStart
-	if old == start {
+	if old == start && reading.stepSince(s.nodeClock.steps.last) == 0 {
 		s.mu.Unlock()
 		return now
 	}
@@ -206,6 +206,11 @@ func (s *sender) rotateBucket() time.Time {
 		}
 		s.releaseIfIdle(a)
 	}
+
+	s.mu.Lock()
+	s.beginClockPeriod(reading)
+	s.mu.Unlock()
+
 	s.setRotationDeadline(start)
 	s.metrics.advance(start - old)
 	return now
@@ -215,7 +220,7 @@ func (s *sender) rotateBucket() time.Time {
 // for sending. start is the start of the current bucket. The caller holds sender.drainMu.
 func (s *sender) drainSource(a *sourceState, start int64) {
 	out := newDeltaList(a)
-	a.source.drain(start, out.addSketch)
+	a.source.drain(presentKey(start), out.addSketch)
 	s.enqueue(out)
 }
 
@@ -263,10 +268,10 @@ func joinUnsent(unsent *UnsentError, lost error) error {
 // acknowledged or lost. It returns nil unless ctx ends or the client is closed first.
 func (s *sender) sendAndWait(ctx context.Context, sources []*sourceState) *UnsentError {
 	defer s.burst.end() // a program that is about to be frozen flushes last
+	s.handleClockStep()
 	s.drainOpenBucket(sources)
 
 	s.mu.Lock()
-	s.checkClockStep()
 	var waits []*flushWaitGroup
 	for _, a := range sources {
 		a.moveDeltasToSendQueue()

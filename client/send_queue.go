@@ -14,8 +14,8 @@ import (
 // delta's entries in the send queue and in the maps of spoolWriter.
 const deltaOverheadBytes = 160
 
-// sketchConsumer receives the sketch of one series and bucket, and takes ownership of it.
-type sketchConsumer func(metric window.Metric, node string, start int64, s *sketch.Sketch)
+// sketchConsumer receives the sketch of one series and bucket, and takes ownership of it. See presentKey for the key.
+type sketchConsumer func(metric window.Metric, node string, key int64, s *sketch.Sketch)
 
 // delta is an encoded sketch for one series and bucket, from one recorder or tracker. It is
 // acknowledged, rejected or dropped as a whole.
@@ -34,6 +34,7 @@ type delta struct {
 	widenedBucketSeconds int32 // bucket width if several buckets were merged to save memory; otherwise 0
 	precision            uint8
 	sendCount            uint8 // number of batches that have contained this delta
+	dating               dating
 
 	createdUnix int64 // time when the delta was queued, in Unix seconds
 	deltaSpoolState
@@ -67,7 +68,7 @@ func newDeltaList(a *sourceState) *deltaList {
 	return &deltaList{sourceState: a, precision: a.sender.clusterInfo.precision}
 }
 
-func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s *sketch.Sketch) {
+func (l *deltaList) addSketch(metric window.Metric, node string, key int64, s *sketch.Sketch) {
 	count := s.Count()
 	if count == 0 {
 		return
@@ -75,8 +76,10 @@ func (l *deltaList) addSketch(metric window.Metric, node string, start int64, s 
 	if l.precision != 0 {
 		s.Coarsen(l.precision)
 	}
+
+	start, dating := splitKey(key)
 	l.deltas = append(l.deltas, &delta{
-		metric: metric, node: node, bucketStart: start,
+		metric: metric, node: node, bucketStart: start, dating: dating,
 		valueCount: count, encodedSketch: encodeCompactly(s), precision: uint8(s.Precision()),
 	})
 }
@@ -119,7 +122,7 @@ func (s *sender) enqueue(l *deltaList) {
 	defer s.mu.Unlock()
 	a := l.sourceState
 	e := a.currentFlushWaitGroup()
-	now := time.Now().Unix()
+	now := s.now().Unix()
 	if l.hasLateValues {
 		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
@@ -135,6 +138,7 @@ func (s *sender) enqueue(l *deltaList) {
 		s.stats.Values += d.valueCount
 		s.queue.pendingBytes += d.memoryBytes()
 		d.createdUnix = now
+		s.dateNewDelta(d)
 		s.spoolDelta(d)
 		a.deltasAwaitingFlush = append(a.deltasAwaitingFlush, d)
 		a.bytesAwaitingFlush += d.memoryBytes()

@@ -278,7 +278,7 @@ func TestSync_UsesTheBucketThatIsOpenAtTheDrain(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	if want := []int64{110}; !slices.Equal(spy.starts, want) {
+	if want := []int64{presentKey(110)}; !slices.Equal(spy.starts, want) {
 		t.Errorf("Sync drained into the buckets %v, want %v", spy.starts, want)
 	}
 }

@@ -217,6 +217,7 @@ func (s *sender) recoverSpool(found *spoolContents) {
 			d.flushWaitGroup = s.recoveredSource.currentFlushWaitGroup()
 			d.flushWaitGroup.pendingDeltaCount++
 			d.flushWaitGroup.pendingValueCount += d.valueCount
+			d.dating = s.guessDating(d)
 			s.queue.pendingBytes += d.memoryBytes()
 			values += d.valueCount
 		}
@@ -237,7 +238,10 @@ func (s *sender) recoverSpool(found *spoolContents) {
 	if s.ctx.Err() != nil {
 		return // Close has put the deltas of unfinished batches into the queue, and merging would store them twice
 	}
-	s.dropExpiredSpoolData(time.Now())
+	if s.nodeClock.isKnown {
+		s.dateWaitingDeltas()
+	}
+	s.dropExpiredSpoolData(s.now())
 	s.enforceMemoryLimit()
 }
 

@@ -30,8 +30,8 @@ follows the median wall clock of a quorum and never moves backwards on its own.
 
 If the log clock jumps by more than an hour, expiry is suspended. This happens after a
 long outage, or when most members have a wrong clock. Expiry resumes after "dmt clock
-accept", or once the clock has advanced normally for a day. Use "dmt clock set" to reset
-a log clock that has run ahead.`,
+accept", or after a day in which most writes came from senders with the new time. Use
+"dmt clock set" to reset a log clock that has run ahead.`,
 		Example: "  dmt clock\n  dmt clock --json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -56,8 +56,8 @@ Use it when the log clock has followed wrong member clocks into the future. It w
 otherwise stand still until real time catches up.
 
 Correct the members' clocks first: TIME must be within ten minutes of them. No value is
-lost or counted twice, but data that has already expired is not restored. After a jump
-of more than an hour, expiry is suspended for a day.
+lost or counted twice, but data that has already expired is not restored. A jump of
+more than an hour expires nothing until it is accepted.
 
 If the clock was ahead by more than the age of a retention rule, the present may have
 expired for its names. They reject current values until that time has passed, which the

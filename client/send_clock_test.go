@@ -9,15 +9,17 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func TestClockSkew_DelaysAreNoError(t *testing.T) {
 	f := func(ahead, upload, download time.Duration, unsettled bool, want time.Duration) {
 		synctest.Test(t, func(t *testing.T) {
 			var out strings.Builder
-			s := &sender{log: slog.New(slog.NewTextHandler(&out, nil))}
+			s := newSender(nil, Options{Logger: slog.New(slog.NewTextHandler(&out, nil))})
 			request := &dmtv1.IngestRequest{}
-			try := s.withClockCheck(request, func(context.Context, *member) (*dmtv1.IngestResponse, error) {
+			try := s.withClockCheck(nil, request, func(context.Context, *member) (*dmtv1.IngestResponse, error) {
 				time.Sleep(upload)
 				defer time.Sleep(download)
 				return &dmtv1.IngestResponse{ClockMs: time.Now().Add(-ahead).UnixMilli(), ClockUnsettled: &unsettled}, nil
@@ -32,8 +34,8 @@ func TestClockSkew_DelaysAreNoError(t *testing.T) {
 			ahead = 0
 			try(t.Context(), nil)
 			try(t.Context(), nil)
-			if request.Clock != nil {
-				t.Errorf("report of a correct clock = %v, want none", request.Clock)
+			if request.Clock.GetAheadMs() != 0 {
+				t.Errorf("report of a correct clock = %v, want no error in it", request.Clock)
 			}
 		})
 	}
@@ -53,7 +55,7 @@ func TestClockSkew_FirstWriteReportsIt(t *testing.T) {
 				res.LeaderId = leader
 			}}
 			err := m.connect(t).AddValuesAt(t.Context(), "m", "n", time.Unix(1000, 0), []int64{1}, nil)
-			if err != nil || (m.added[0].Clock != nil) != want {
+			if err != nil || (m.added[0].Clock.GetAheadMs() != 0) != want {
 				t.Errorf("lag %v, leader %q: sent %v, %v, want a report: %v", lag, leader, m.added, err, want)
 			}
 		})
@@ -62,4 +64,28 @@ func TestClockSkew_FirstWriteReportsIt(t *testing.T) {
 	f(-time.Minute, "m1", true)
 	f(10*time.Second, "m1", false)
 	f(time.Minute, "", false)
+}
+
+// After an outage, a client whose clock differs must not send its backlog before the third voter has started.
+func TestClockSkew_WaitsBrieflyForAgreement(t *testing.T) {
+	f := func(agreesAfter, wantError time.Duration) {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			m := &scriptedMember{editStatus: func(res *dmtv1.StatusResponse) {
+				res.Members = []*dmtv1.Member{{}, {}, {}}
+				res.Clock.Seconds += 3600
+				if time.Since(began) >= agreesAfter {
+					res.AgreedClock = res.Clock
+				}
+			}}
+			err := m.connect(t).AddValuesAt(t.Context(), "m", "n", time.Time{}, []int64{1}, nil)
+			want := window.FormatTime(began.Add(time.Hour - wantError).Unix())
+			if err != nil || m.added[0].At != want {
+				t.Errorf("agreement after %v: sent %v, %v, want the time %s", agreesAfter, m.added, err, want)
+			}
+		})
+	}
+	f(0, 0)
+	f(3*time.Second, 0)
+	f(time.Minute, time.Hour)
 }

@@ -1,0 +1,270 @@
+package client
+
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// datingTest runs clients with a wrong clock against a cluster that checks times like a real one.
+type datingTest struct {
+	*testing.T
+	*spoolFixture
+	client *Client
+	clock  *wallClock
+	want   map[int64]uint64 // values by their true bucket
+}
+
+func runDatingTest(t *testing.T, name string, voters int, body func(*datingTest)) {
+	t.Run(fmt.Sprintf("%s, %d voters", name, voters), func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			d := &datingTest{T: t, spoolFixture: newSpoolFixture(t), want: make(map[int64]uint64)}
+			f := d.f
+			f.agreesOnTime = voters >= 3
+			newest := func(now time.Time) int64 { return now.Add(window.MaxFuture).Unix() }
+			isTooNew := func(e *dmtv1.Entry) bool { return e.GetStart() > newest(time.Now().Add(-f.clockLag)) }
+
+			f.admitEntry = func(e *dmtv1.Entry) string { return map[bool]string{true: api.ReasonTooNew}[isTooNew(e)] }
+			f.checkRequest = func(r *dmtv1.IngestRequest) error {
+				senderClock := time.UnixMilli(r.GetClock().GetSentMs() + r.GetClock().GetCorrectionMs())
+				for _, e := range r.GetBatches()[0].GetEntries() {
+					if isTooNew(e) && e.GetStart() <= newest(senderClock) {
+						return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonClusterClockBehind}, "wait")
+					}
+				}
+				return nil
+			}
+
+			body(d)
+			d.setOutage(false)
+			mustClose(t, d.client)
+			checkBuckets(t, f, d.want)
+		})
+	})
+}
+
+// boot starts a client whose clock is wrong by the given time. It kills the previous one.
+func (d *datingTest) boot(wrongBy time.Duration) {
+	if d.client != nil {
+		if err := d.client.Sync(d.Context()); err != nil {
+			d.Fatal(err)
+		}
+		clienthook.Of(d.client).Kill()
+	}
+
+	o := Options{HTTPClient: d.w, Logger: slog.New(slog.DiscardHandler)}
+	c, err := New([]string{"a:1"}, o)
+	if err != nil {
+		d.Fatal(err)
+	}
+	d.client, d.clock = c, injectWallClock(c)
+	d.clock.offset.Store(int64(wrongBy))
+	c.sender.nodeClock.steps.last = c.sender.readClocks()
+	if err := c.sender.openSpool(d.dir, false); err != nil {
+		d.Fatal(err)
+	}
+}
+
+// record adds a value in each of three buckets, and lets the client try to send them.
+func (d *datingTest) record() {
+	for range 3 {
+		time.Sleep(3 * time.Second)
+		d.client.Recorder("n", RecorderOptions{}).AddInt("m", 1)
+		d.want[bucketStartOf(time.Now())]++
+		time.Sleep(7 * time.Second)
+	}
+	time.Sleep(time.Minute)
+}
+
+// setClock makes the client's clock wrong by the given time, and waits until the ticker has noticed that.
+func (d *datingTest) setClock(wrongBy time.Duration) {
+	synctest.Wait()
+	d.clock.offset.Store(int64(wrongBy))
+	time.Sleep(20 * time.Second)
+}
+
+func (d *datingTest) setOutage(isDown bool) {
+	d.w.setFaults(func(string, string) fault { return map[bool]fault{true: lostRequest, false: noFault}[isDown] })
+}
+
+func (d *datingTest) setClusterLag(lag time.Duration) {
+	d.f.mu.Lock()
+	defer d.f.mu.Unlock()
+	d.f.clockLag = lag
+}
+
+// Each value without a timestamp must end in the bucket in which it was really recorded.
+func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+
+	for _, wrongBy := range []time.Duration{-25 * year, -time.Hour, -20 * time.Second, 20 * time.Second, time.Hour, year} {
+		runDatingTest(t, fmt.Sprint("always wrong by ", wrongBy), 3, func(d *datingTest) {
+			d.boot(wrongBy)
+			d.record()
+			d.setOutage(true)
+			d.record()
+		})
+		runDatingTest(t, fmt.Sprint("restart with a backlog, wrong by ", wrongBy), 3, func(d *datingTest) {
+			d.boot(wrongBy)
+			d.record()
+			d.setOutage(true)
+			d.record()
+			d.boot(wrongBy)
+		})
+		runDatingTest(t, fmt.Sprint("corrected from ", wrongBy), 3, func(d *datingTest) {
+			d.boot(wrongBy)
+			d.record()
+			d.setClock(0)
+			d.record()
+		})
+	}
+
+	for _, voters := range []int{1, 3} {
+		for _, wrongBy := range []time.Duration{-25 * year, -time.Hour, time.Hour, year} {
+			runDatingTest(t, fmt.Sprint("corrected before the first contact from ", wrongBy), voters, func(d *datingTest) {
+				d.setOutage(true)
+				d.boot(wrongBy)
+				d.record()
+				d.setClock(0)
+				d.record()
+			})
+			runDatingTest(t, fmt.Sprint("set wrong by ", wrongBy), voters, func(d *datingTest) {
+				d.boot(0)
+				d.record()
+				d.setClock(wrongBy)
+				d.record()
+			})
+			runDatingTest(t, fmt.Sprint("set and reset in an outage by ", wrongBy), voters, func(d *datingTest) {
+				d.boot(0)
+				d.record()
+				d.setOutage(true)
+				d.setClock(wrongBy)
+				d.record()
+				d.setClock(0)
+				d.record()
+			})
+			runDatingTest(t, fmt.Sprint("reboot with a right backlog, wrong by ", wrongBy), voters, func(d *datingTest) {
+				d.setOutage(true)
+				d.boot(0)
+				d.record()
+				d.boot(wrongBy)
+			})
+		}
+
+		runDatingTest(t, "the cluster boots late", voters, func(d *datingTest) {
+			d.boot(0)
+			d.record()
+			d.setClusterLag(3 * time.Hour)
+			d.record()
+			d.record()
+			d.setClusterLag(0)
+		})
+	}
+
+	runDatingTest(t, "ahead, and corrected while its batches wait", 1, func(d *datingTest) {
+		d.boot(year)
+		d.record()
+		d.setClock(0)
+	})
+	runDatingTest(t, "ahead, and restarted in an outage", 3, func(d *datingTest) {
+		d.setOutage(true)
+		d.boot(time.Hour)
+		d.record()
+		d.boot(time.Hour)
+	})
+	runDatingTest(t, "ahead until the third voter returns", 1, func(d *datingTest) {
+		d.boot(time.Hour)
+		d.record()
+		d.f.mu.Lock()
+		defer d.f.mu.Unlock()
+		d.f.agreesOnTime = true
+	})
+}
+
+// The time between the two processes is unknown, so the values move to just before the restart.
+func TestDating_SpoolFromTheFuture(t *testing.T) {
+	for _, isDown := range []bool{false, true} {
+		runDatingTest(t, fmt.Sprint("outage ", isDown), 1, func(d *datingTest) {
+			d.setOutage(isDown)
+			d.boot(24 * time.Hour)
+			d.record()
+			d.setOutage(false)
+			d.boot(0)
+			flush(d, d.client)
+
+			now := bucketStartOf(time.Now())
+			clear(d.want)
+			for r, s := range d.f.rows {
+				if r.start >= now-90 && r.start <= now {
+					d.want[r.start] = s.Count()
+				}
+			}
+			if len(d.want) != 3 {
+				d.Errorf("buckets of the last 90 s = %v, want 3", d.want)
+			}
+		})
+	}
+}
+
+func TestDating_MovesNoTimestampAndEachBufferedValue(t *testing.T) {
+	runDatingTest(t, "an hour behind", 3, func(d *datingTest) {
+		d.boot(-time.Hour)
+		h := d.client.Recorder("n", RecorderOptions{}).Metric("m")
+		local := h.Local()
+
+		h.AddIntAt(d.clock.now(), 1)
+		d.want[d.clock.bucketStart()]++
+
+		h.AddInt(1)
+		local.AddInt(1)
+		d.client.MedianTracker("m").AddValue("other", 1)
+		d.want[bucketStartOf(time.Now())] += 3
+
+		time.Sleep(time.Minute)
+		local.Close()
+	})
+}
+
+func TestDating_ABufferedValueIsNotFromTheFuture(t *testing.T) {
+	runDatingTest(t, "set back", 1, func(d *datingTest) {
+		d.setOutage(true)
+		d.boot(24 * time.Hour)
+		local := d.client.Recorder("n", RecorderOptions{}).Metric("m").Local()
+		local.AddInt(1)
+
+		d.setClock(0)
+		time.Sleep(time.Second)
+		local.Close()
+		d.want[bucketStartOf(time.Now())]++
+	})
+}
+
+func TestDating_WideBucketsCoverTheirValues(t *testing.T) {
+	c, _, _ := newTestClient(t, Options{})
+	s := c.sender
+	list := newDeltaList(&s.recoveredSource)
+	for range 2 {
+		one := new(sketch.Sketch)
+		one.AddInt(1)
+		list.addSketch("m", "n", 0, one)
+	}
+	dst, src := list.deltas[0], list.deltas[1]
+	dst.flushWaitGroup, src.flushWaitGroup = new(flushWaitGroup), new(flushWaitGroup)
+	src.bucketStart, src.widenedBucketSeconds = 580, 60
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.widenAndMerge(dst, src, 600, new(Coarsened)) || dst.bucketStart != 0 || dst.widenedBucketSeconds != 640 {
+		t.Errorf("merged bucket = %d s from %d, want 640 s from 0", dst.widenedBucketSeconds, dst.bucketStart)
+	}
+}
