@@ -300,7 +300,7 @@ func TestRecorder_DropsIdleHandles(t *testing.T) {
 }
 
 // Every ten seconds, 1,000 new label sets replace the previous ones. The full test has a million.
-func TestRecorder_MemoryStaysFlatWithChangingLabels(t *testing.T) {
+func TestChangingLabels_MemoryStaysFlat(t *testing.T) {
 	testenv.Long(t)
 	const inUse, warmUp = 1000, 50
 	versions := testenv.Rounds(110, 1000)
