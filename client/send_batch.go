@@ -98,10 +98,7 @@ func (s *sender) startQueuedBatches() {
 			return
 		}
 		if !s.clusterInfo.isFresh(time.Now()) || s.nodeClock.needsStatus {
-			if !s.isFetchingClusterInfo {
-				s.isFetchingClusterInfo = true
-				s.wg.Go(s.fetchClusterInfo)
-			}
+			s.requestClusterInfo()
 			return
 		}
 		s.leaveStaleProducer()
@@ -201,6 +198,14 @@ func boolToInt(b bool) int {
 		return 1
 	}
 	return 0
+}
+
+// requestClusterInfo starts fetchClusterInfo, unless it is running. The caller holds sender.mu.
+func (s *sender) requestClusterInfo() {
+	if !s.isFetchingClusterInfo {
+		s.isFetchingClusterInfo = true
+		s.wg.Go(s.fetchClusterInfo)
+	}
 }
 
 // fetchClusterInfo requests the cluster's settings until it succeeds or the client is closed, and

@@ -6,6 +6,7 @@ import (
 
 	"connectrpc.com/connect"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
@@ -21,6 +22,10 @@ const (
 	// agreementGrace is how long a client with a doubtful clock waits for the third voter after an outage. A longer
 	// time would delay such a client more while a voter is down.
 	agreementGrace = 5 * time.Second
+
+	// firstComparisonDelay is the time from the first recorder to the first comparison of the clocks, unless a flush
+	// comes earlier. A clock that is set forward within it seems to have been frozen.
+	firstComparisonDelay = time.Second
 
 	// driftDivisor bounds the drift of a clock to one part in so many. Real clocks drift a hundred times less.
 	driftDivisor = 100
@@ -96,6 +101,20 @@ func (s *sender) observeClock(sample clockSample) {
 }
 
 func roundToBuckets(d time.Duration) time.Duration { return d.Round(bucketSeconds * time.Second) }
+
+// compareClocksEarly fetches the status before the first flush needs it, because a time server often sets the clock
+// in the first seconds after a boot.
+func (s *sender) compareClocksEarly() {
+	if !throttle.Sleep(s.ctx, firstComparisonDelay) {
+		return
+	}
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.clusterInfo.isFresh(time.Now()) {
+		s.requestClusterInfo()
+	}
+}
 
 // observeStatus takes the measurement that precedes the first write. It returns a temporary error if the values
 // should wait for a better one.

@@ -65,9 +65,10 @@ func (s *sender) beginClockPeriod(now clockReading) {
 		return
 	}
 
-	// A step forward may also be the end of a freeze, which leaves the earlier times right. But a node that has never
-	// reached its cluster has more likely just reached its time server.
-	if step < 0 || !c.wasKnown && s.conn.lastError() != nil {
+	// A step forward may also be the end of a freeze, which leaves the earlier times right. But if the clock has
+	// never matched the cluster's, the node has more likely just reached its time server.
+	isInDoubt := !c.wasKnown && (c.ahead != 0 || s.conn.lastError() != nil)
+	if step < 0 || isInDoubt {
 		s.shiftDeltas(undated, step, undated)
 	}
 

@@ -161,6 +161,13 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 			})
 		}
 
+		runDatingTest(t, "corrected before the first flush", voters, func(d *datingTest) {
+			d.boot(-25 * year)
+			d.client.Recorder("n", RecorderOptions{}).AddInt("m", 1)
+			d.want[bucketStartOf(time.Now())]++
+			time.Sleep(3 * time.Second)
+			d.setClock(0)
+		})
 		runDatingTest(t, "the cluster boots late", voters, func(d *datingTest) {
 			d.boot(0)
 			d.record()

@@ -30,6 +30,7 @@ func (s *sender) registerSource(a *sourceState) bool {
 		s.beginClockPeriod(s.readClocks())
 		s.flushJitter = s.randomFloat()
 		s.wg.Go(s.runTicker)
+		s.wg.Go(s.compareClocksEarly)
 	}
 	if _, ok := s.sources[a]; !ok {
 		s.scheduleFlush(a, now)
