@@ -85,7 +85,7 @@ type retryPolicy struct {
 
 	// shouldWithdraw, if not nil, can end the call before an attempt, unless an earlier one has sent the whole request.
 	shouldWithdraw func() bool
-	// shouldRebuild, if not nil, can end the call likewise after the cluster has found the request too new.
+	// shouldRebuild, if not nil, can end the call likewise after the error clocks_differ.
 	shouldRebuild func() bool
 }
 
@@ -167,7 +167,7 @@ type retrier struct {
 // isWithdrawn reports whether the policy ends the call before its next attempt.
 func (r *retrier) isWithdrawn() bool {
 	p := r.policy
-	if p.shouldRebuild != nil && classifyError(r.lastErr).reason == api.ReasonClusterClockBehind {
+	if p.shouldRebuild != nil && classifyError(r.lastErr).reason == api.ReasonClocksDiffer {
 		return p.shouldRebuild()
 	}
 	return p.shouldWithdraw != nil && !r.wasSent.Load() && p.shouldWithdraw()

@@ -6,9 +6,9 @@ import (
 
 	"connectrpc.com/connect"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 )
 
 const (
@@ -187,13 +187,14 @@ func (s *sender) buildClockReport(b *batch) *dmtv1.ClockReport {
 		CorrectionMs: s.nodeClock.correction().Milliseconds(),
 	}
 
-	// If the clock was set back after it had dated these values, the cluster must not reject them before they are
-	// dated again.
-	if b != nil && !b.wasRejected {
-		for i, d := range b.deltas {
-			if start := b.encodedDeltas[i].Start; d.dating != dated || d.bucketStart < start {
-				report.CorrectionMs = max(report.CorrectionMs, start*1000-nowMs)
-			}
+	// If the clock was set after it had dated these values, the cluster must not reject them before they are dated
+	// again. So the report has the time of that earlier clock.
+	if b == nil || b.wasRejected {
+		return report
+	}
+	for i, d := range b.deltas {
+		if b.isMisdated(i) || d.dating == recovered && d.bucketStart*1000 > nowMs+report.CorrectionMs {
+			report.CorrectionMs = b.encodedDeltas[i].Start*1000 - nowMs
 		}
 	}
 	return report
@@ -211,7 +212,7 @@ func (s *sender) withClockCheck(
 		switch {
 		case err == nil:
 			s.observeIngest(sentAt, res)
-		case classifyError(err).reason == api.ReasonClusterClockBehind:
+		case classifyError(err).reason == api.ReasonClocksDiffer:
 			// While all batches wait, only a status can show which clock is wrong. The next attempt asks again.
 			_, _ = s.requestWriteStatus(ctx, m)
 		}

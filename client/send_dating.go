@@ -115,19 +115,20 @@ func (s *sender) listUncertainDeltas(kind dating) map[*delta]struct{} {
 	return found
 }
 
-// isMisdated reports whether values of b have been given an earlier time since it was built. The caller holds sender.mu.
-func (b *batch) isMisdated() bool {
-	for i, d := range b.deltas {
-		if d.bucketStart < b.encodedDeltas[i].Start {
-			return true
-		}
-	}
-	return false
+// isMisdated reports whether delta i has moved to another bucket since b was built. The caller holds sender.mu.
+func (b *batch) isMisdated(i int) bool {
+	moved := b.deltas[i].bucketStart - b.encodedDeltas[i].Start
+	return moved < 0 || moved >= int64(max(b.clusterInfo.baseWidth, bucketSeconds))
 }
 
 // shouldRebuild reports whether b is to be withdrawn, because the cluster would accept its values at their new times.
 func (s *sender) shouldRebuild(b *batch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return !b.wasRejected && b.isMisdated()
+	for i := range b.deltas {
+		if b.isMisdated(i) {
+			return !b.wasRejected
+		}
+	}
+	return false
 }

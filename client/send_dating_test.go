@@ -34,12 +34,19 @@ func runDatingTest(t *testing.T, name string, voters int, body func(*datingTest)
 			newest := func(now time.Time) int64 { return now.Add(window.MaxFuture).Unix() }
 			isTooNew := func(e *dmtv1.Entry) bool { return e.GetStart() > newest(time.Now().Add(-f.clockLag)) }
 
-			f.admitEntry = func(e *dmtv1.Entry) string { return map[bool]string{true: api.ReasonTooNew}[isTooNew(e)] }
+			isTooOld := func(unix int64) bool { return unix < time.Now().AddDate(-2, 0, 0).Unix() }
+
+			f.admitEntry = func(e *dmtv1.Entry) string {
+				if isTooNew(e) || isTooOld(e.GetStart()) {
+					return api.ReasonRange
+				}
+				return ""
+			}
 			f.checkRequest = func(r *dmtv1.IngestRequest) error {
 				senderClock := time.UnixMilli(r.GetClock().GetSentMs() + r.GetClock().GetCorrectionMs())
 				for _, e := range r.GetBatches()[0].GetEntries() {
-					if isTooNew(e) && e.GetStart() <= newest(senderClock) {
-						return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonClusterClockBehind}, "wait")
+					if isTooNew(e) && e.GetStart() <= newest(senderClock) || isTooOld(e.GetStart()) && isTooOld(senderClock.Unix()) {
+						return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonClocksDiffer}, "wait")
 					}
 				}
 				return nil
@@ -178,11 +185,13 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 		})
 	}
 
-	runDatingTest(t, "ahead, and corrected while its batches wait", 1, func(d *datingTest) {
-		d.boot(year)
-		d.record()
-		d.setClock(0)
-	})
+	for _, wrongBy := range []time.Duration{-25 * year, year} {
+		runDatingTest(t, fmt.Sprint("corrected while its batches wait from ", wrongBy), 1, func(d *datingTest) {
+			d.boot(wrongBy)
+			d.record()
+			d.setClock(0)
+		})
+	}
 	runDatingTest(t, "ahead, and restarted in an outage", 3, func(d *datingTest) {
 		d.setOutage(true)
 		d.boot(time.Hour)

@@ -65,9 +65,9 @@ const (
 	ReasonDiskFull      = "disk_full"
 	ReasonTotalOverflow = "total_overflow"
 
-	// ReasonClusterClockBehind means that values must wait, because they are too new for the log clock but not for
+	// ReasonClocksDiffer means that values must wait, because they are too new or too old for the log clock, but not for
 	// the clock of their sender. Like a full disk, it is temporary, and sent with the code resource_exhausted.
-	ReasonClusterClockBehind = "cluster_clock_behind"
+	ReasonClocksDiffer = "clocks_differ"
 
 	// Reasons for a cluster that is temporarily unable to serve, sent with the code unavailable or
 	// deadline_exceeded.

@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -43,8 +44,8 @@ func TestClock_ValuesWaitWhileTheClusterIsBehind(t *testing.T) {
 		time.Sleep(15 * time.Second)
 
 		status, err := dial(t, c.Addr(c.Follower())).tracker().Status(t.Context(), &dmtv1.StatusRequest{})
-		if err != nil || !slices.Equal(status.GetAlarms(), []string{"clock_behind"}) {
-			t.Fatalf("Status = %v, %v, want the alarm clock_behind", status, err)
+		if err != nil || !slices.Equal(status.GetAlarms(), []string{"clocks_differ"}) {
+			t.Fatalf("Status = %v, %v, want the alarm clocks_differ", status, err)
 		}
 		for _, want := range []string{"is 2026-03-04T09:3", `"web-1" is 2026-03-04T12:3`} {
 			if text := status.GetAlarmDetails()[0].GetText(); !strings.Contains(text, want) {
@@ -59,8 +60,8 @@ func TestClock_ValuesWaitWhileTheClusterIsBehind(t *testing.T) {
 		if got := countAround(t, c, began); got != 2 {
 			t.Errorf("%d values at their own time, want 2", got)
 		}
-		if status, err := c.Client().Status(t.Context()); err != nil || slices.Contains(status.Alarms, "clock_behind") {
-			t.Errorf("alarms after the correction = %v, %v, want no clock_behind", status.Alarms, err)
+		if status, err := c.Client().Status(t.Context()); err != nil || slices.Contains(status.Alarms, "clocks_differ") {
+			t.Errorf("alarms after the correction = %v, %v, want no clocks_differ", status.Alarms, err)
 		}
 	})
 }
@@ -83,6 +84,26 @@ func TestClock_AFutureTimestampIsRejectedAtOnce(t *testing.T) {
 		}
 		f(1, 0, 11*time.Minute)
 		f(2, time.Hour, 2*time.Hour)
+	})
+}
+
+func TestClock_ValuesWaitIfThePresentOfTheirSenderHasExpired(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{Tiers: window.StandardTiers()}})
+		tracker := dial(t, c.Addr(0)).tracker()
+		f := func(senderClock time.Time, want string) {
+			t.Helper()
+			_, err := tracker.AddValues(t.Context(), &dmtv1.AddValuesRequest{
+				Metric: "m", Node: "n", Values: []int64{1}, RequestId: want, At: "2001-01-01T00:00:00Z",
+				Clock: &dmtv1.ClockReport{SentMs: senderClock.UnixMilli()},
+			})
+			if detail, _ := api.FromError(err); detail.GetReason() != want {
+				t.Errorf("sender's clock %v: %v, want %s", senderClock, err, want)
+			}
+		}
+		f(time.Date(2001, 1, 1, 0, 0, 5, 0, time.UTC), api.ReasonClocksDiffer)
+		f(time.Now().Add(-time.Hour), api.ReasonTooOld)
 	})
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// clockAlarmDuration is how long the alarm clock_behind outlasts the last write that had to wait. It must exceed the
+// clockAlarmDuration is how long the alarm clocks_differ outlasts the last write that had to wait. It must exceed the
 // back-off of a client.
 const clockAlarmDuration = 30 * time.Second
 
@@ -23,11 +23,11 @@ const clockAlarmDuration = 30 * time.Second
 type clockAlarm struct {
 	text     string
 	raisedAt time.Time
-	start    int64 // of the bucket that was too new
+	logClock time.Time
 }
 
-// checkClocks returns a temporary error if an entry is too new for the log clock, but not for the clock of its sender.
-// Either clock may be wrong, and a rejection would destroy the values. It runs on the leader, and report may be nil.
+// checkClocks returns a temporary error if an entry is too new or too old for the log clock, but not for the clock of
+// its sender. Either clock may be wrong, and a rejection would destroy the values. It runs on the leader, and report may be nil.
 func (in *Ingester) checkClocks(v *validate.Validator, report *dmtv1.ClockReport, batches []*dmtv1.Batch) error {
 	if report == nil || v.ClockUnsynced {
 		return nil
@@ -37,35 +37,41 @@ func (in *Ingester) checkClocks(v *validate.Validator, report *dmtv1.ClockReport
 	// An idle log clock lags by some seconds.
 	logClock := time.UnixMilli(in.Node.ClockMs())
 	senderClock := time.UnixMilli(report.GetSentMs() + report.GetCorrectionMs())
-	if senderClock.Sub(logClock) <= 2*api.MaxClockSkew {
+	if senderClock.Sub(logClock).Abs() <= 2*api.MaxClockSkew {
 		return nil
 	}
 
 	newestStart := senderClock.Add(window.MaxFuture).Unix()
+	hasPresentExpired := senderClock.Unix() < v.OldestStart
 	for _, b := range batches {
 		for _, e := range b.GetEntries() {
-			if !v.IsTooNew(e.GetStart()) || e.GetStart() > newestStart || window.CheckNode(e.GetNode()) != nil {
+			start := e.GetStart()
+			mustWait := v.IsTooNew(start) && start <= newestStart || start < v.OldestStart && hasPresentExpired
+			if !mustWait || window.CheckNode(e.GetNode()) != nil {
 				continue
 			}
 
 			text := fmt.Sprintf("the cluster's clock is %s, but that of the node %q is %s, so its values wait: correct the clock that is wrong",
 				window.FormatTime(logClock.Unix()), e.GetNode(), window.FormatTime(senderClock.Unix()))
-			in.clockAlarm.Store(&clockAlarm{text: text, raisedAt: time.Now(), start: e.GetStart()})
+			in.clockAlarm.Store(&clockAlarm{text: text, raisedAt: time.Now(), logClock: logClock})
 
-			detail := api.ErrorDetail{Reason: api.ReasonClusterClockBehind, RetryAfterMs: api.ShortRetryMs}
+			detail := api.ErrorDetail{Reason: api.ReasonClocksDiffer, RetryAfterMs: api.ShortRetryMs}
 			return api.Error(connect.CodeResourceExhausted, detail, "%s", text)
 		}
 	}
 	return nil
 }
 
-// ClockAlarms returns the alarm clock_behind while writes wait for the log clock.
+// ClockAlarms returns the alarm clocks_differ while writes wait for the log clock.
 func (in *Ingester) ClockAlarms() []raftfsm.Alarm {
 	a := in.clockAlarm.Load()
-	if a == nil || time.Since(a.raisedAt) > clockAlarmDuration || a.start <= in.Node.ClockMs()/1000 {
+	if a == nil || time.Since(a.raisedAt) > clockAlarmDuration {
 		return nil
 	}
-	return []raftfsm.Alarm{{Name: "clock_behind", Text: a.text}}
+	if time.UnixMilli(in.Node.ClockMs()).Sub(a.logClock).Abs() > 2*clockAlarmDuration {
+		return nil // the cluster's clock has been set, so the text is outdated
+	}
+	return []raftfsm.Alarm{{Name: "clocks_differ", Text: a.text}}
 }
 
 // maxMistimedNodes bounds the nodes of one request that are listed with a wrong clock. With more, a process

@@ -235,8 +235,8 @@ func (x *LossReport) GetMayBeCounted() bool {
 	return false
 }
 
-// A client's report of its clock. If an entry is too new for the log clock but not for the client's, the request fails
-// with the temporary error cluster_clock_behind, and nothing is ingested.
+// A client's report of its clock. If an entry is too new or too old for the log clock but not for the client's, the
+// request fails with the temporary error clocks_differ, and nothing is ingested.
 type ClockReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The client's clock was at least this far ahead at its last response, or behind if negative. 0 if it seemed right.
