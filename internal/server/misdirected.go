@@ -8,6 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/promapi"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/receiver"
 )
@@ -53,4 +54,15 @@ func adviseMisdirected(r *http.Request) (advice, writeProtocol string) {
 		return promapi.PathAdvice(), ""
 	}
 	return "", ""
+}
+
+// rejectOTLPOverHTTP explains the failure of an HTTP exporter that has the path of gRPC.
+func rejectOTLPOverHTTP(grpc http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if _, isHTTP := otlp.FormatOf(r.Header.Get("Content-Type")); isHTTP {
+			httpjson.NotFound(w, r, "this path is for gRPC; over HTTP, "+receiver.OTLPPathAdvice)
+			return
+		}
+		grpc.ServeHTTP(w, r)
+	})
 }

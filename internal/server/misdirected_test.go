@@ -62,5 +62,22 @@ func TestMisdirected_ErrorsNameTheCause(t *testing.T) {
 		f("POST /v1/metrics", json, "GZIP", []byte("{}"), 400, "says gzip, but")
 		f("POST /v1/metrics", protobuf, "", []byte(`{"resourceMetrics":[{"scopeMetrics":[]}]}`), 400, "the body is JSON")
 		f("POST /api/v1/query", "application/x-www-form-urlencoded", "br", []byte("query=1"), 400, "Content-Encoding")
+		f("POST /v1/metrics", json, "gzip", gzipped[:len(gzipped)-1], 400, "whole gzip streams")
+		f("POST /opentelemetry.proto.collector.metrics.v1.MetricsService/Export", protobuf, "", nil, 404, "OTLP to the path /v1/metrics")
+
+		values := []byte(`{"metric":"m","node":"a","values":[1]}`)
+		f("POST /dmt.v1.Tracker/AddValues?trace=1", json, "", values, 200, "count")
+		f("POST /dmt.v1.Tracker/AddValues?node=b", json, "", values, 400, "node: the parameters of the URL are not read")
+		f("POST /dmt.v1.Tracker/AddValues", json, "deflate", values, 501, "unknown compression")
+
+		senders, err = c.Client().Senders(t.Context(), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, r := range senders.Outcomes {
+			if r.Effect != "loss" {
+				t.Errorf("the requests that were rejected as %s have the effect %s, want loss", r.Reason, r.Effect)
+			}
+		}
 	})
 }

@@ -147,7 +147,7 @@ func protocolRoutes(otlpGRPC, otlpHTTP, remoteWrite http.Handler) []route.Route 
 	remoteWrite = httpjson.RequirePost("remote write samples; in Prometheus, set this address as the url of a remote_write", remoteWrite)
 
 	routes := []route.Route{
-		{Pattern: otlpProcedure, Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: otlpGRPC},
+		{Pattern: otlpProcedure, Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: rejectOTLPOverHTTP(otlpGRPC)},
 		{Pattern: receiver.OTLPPath, Protocol: "otlp", SizeAdvice: receiver.OTLPSizeAdvice, Handler: otlpHTTP, WriteError: receiver.WriteOTLPError},
 		{
 			Pattern: receiver.RemoteWritePath, Protocol: "remote_write", SizeAdvice: receiver.RemoteWriteSizeAdvice,

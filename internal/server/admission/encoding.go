@@ -100,7 +100,7 @@ func (e bodyEncoding) decompress(b *bodyBuffer, limit int64) error {
 	var plain bodyBuffer
 	if err := plain.fillFrom(io.MultiReader(bytes.NewReader(make([]byte, e.envelopeSizeBytes)), z), e.envelopeSizeBytes+limit); err != nil {
 		plain.free()
-		return err
+		return fmt.Errorf("decompress the body, which must be whole gzip streams: %w", err)
 	}
 	if e.envelopeSizeBytes > 0 {
 		binary.BigEndian.PutUint32(plain.chunks[0][1:], uint32(plain.sizeBytes-e.envelopeSizeBytes))

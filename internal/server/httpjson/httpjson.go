@@ -63,8 +63,8 @@ func Wrap(next http.Handler) http.Handler {
 	})
 }
 
-// checkRPCRequest rejects an unknown RPC, a wrong HTTP method or an unsupported content
-// type.
+// checkRPCRequest rejects an unknown RPC, a wrong HTTP method, a field in the URL, or an unsupported
+// content type.
 func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
 	name := strings.TrimPrefix(r.URL.Path, trackerPathPrefix)
 	method := trackerMethods().ByName(protoreflect.Name(name))
@@ -79,6 +79,9 @@ func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
 	case r.Method != http.MethodPost:
 		return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonHTTPMethod, "method", http.MethodPost),
 			"%.20s is not allowed; send a POST with the request as JSON: curl -H 'Content-Type: application/json' -d '{}' %s", r.Method, shell.Quote("http://"+r.Host+r.URL.Path)), http.StatusMethodNotAllowed
+	case findFieldInURL(r, method) != "":
+		return api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonUnknownField, findFieldInURL(r, method), ""),
+			"the parameters of the URL are not read; put this field into the body"), http.StatusBadRequest
 	case mediaType == "application/json":
 		r.Header.Set("Content-Type", mediaType) // drop any charset: JSON is always UTF-8
 	case mediaType != "application/proto" || method.IsStreamingServer():
@@ -90,6 +93,21 @@ func checkRPCRequest(r *http.Request) (err *connect.Error, status int) {
 			"Content-Type: %s; send the header Content-Type: application/json", problem), http.StatusUnsupportedMediaType
 	}
 	return nil, 0
+}
+
+// findFieldInURL returns the first field of a method's request that the URL has as a parameter, or "".
+func findFieldInURL(r *http.Request, method protoreflect.MethodDescriptor) string {
+	if r.URL.RawQuery == "" {
+		return ""
+	}
+
+	parameters, fields := r.URL.Query(), method.Input().Fields()
+	for i := range fields.Len() {
+		if f := fields.Get(i); parameters.Has(f.TextName()) || parameters.Has(f.JSONName()) {
+			return f.TextName()
+		}
+	}
+	return ""
 }
 
 // isReadOnly reports whether a method changes nothing.

@@ -219,6 +219,9 @@ func (r *requestRejections) isRetried(status int) bool {
 		return true
 	}
 
+	if status == http.StatusNotImplemented { // as for an unknown compression
+		return false
+	}
 	if r.source.Protocol == "otlp" { // its exporters drop a request after status 500
 		return status >= http.StatusBadGateway
 	}

@@ -47,7 +47,8 @@ func unmarshalRepairing(b []byte, m protoreflect.Message, memory *intake.MemoryE
 
 		var err error
 		var text string
-		switch content := contentOfField(encoded); {
+		content := contentOfField(encoded)
+		switch {
 		case f.Message() != nil && f.IsList():
 			err = unmarshalRepairing(content, m.Mutable(f).List().AppendMutable().Message(), memory)
 		case f.Message() != nil:
