@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/senders"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -83,9 +84,12 @@ func (s *Server) listSenders(ctx context.Context, req *dmtv1.SendersRequest) (*d
 }
 
 // Senders returns this member's own outcomes to another member.
-func (p peerService) Senders(_ context.Context, req *dmtv1.PeerSendersRequest) (*dmtv1.PeerSendersResponse, error) {
+func (p peerService) Senders(ctx context.Context, req *dmtv1.PeerSendersRequest) (*dmtv1.PeerSendersResponse, error) {
 	if err := p.checkClusterID(req.GetClusterId()); err != nil {
 		return nil, err
+	}
+	if req.GetNotableOnly() {
+		senders.Pace(ctx)
 	}
 	return p.senders.Local(req), nil
 }

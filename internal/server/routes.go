@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/senders"
 	"github.com/distributed-median-tracker/dmt/internal/server/webui"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/promapi"
@@ -169,6 +170,7 @@ func (s *Server) memberRoutes(tracker []route.Route, options connect.HandlerOpti
 	routes := []route.Route{
 		{Pattern: "/raft", Permission: route.Member, Kind: route.Control, Handler: s.raftNode.UpgradeHandler()},
 		{Pattern: peerPattern, Permission: route.Member, Handler: peerHandler},
+		{Pattern: dmtv1connect.PeerSendersProcedure, Permission: route.Member, Handler: senders.WithPacing(peerHandler)},
 	}
 	for _, rt := range tracker {
 		if rt.AtLeader || rt.Pattern == dmtv1connect.TrackerBackupProcedure { // a repair fetches a backup

@@ -3,6 +3,8 @@ package senders
 import (
 	"fmt"
 	"log/slog"
+	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -126,4 +128,23 @@ func TestDigest_AddsUpRejectedRequestsWithManyPatterns(t *testing.T) {
 			t.Errorf("no row of the digest affects the names of team %d", i)
 		}
 	}
+}
+
+func TestPace_SlowsOnlyTheResponseThatAsksForIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, isRefresh := range []bool{false, true} {
+			handler := WithPacing(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if isRefresh {
+					Pace(r.Context())
+				}
+				w.Write(make([]byte, 30_000))
+			}))
+
+			began, w := time.Now(), httptest.NewRecorder()
+			handler.ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/", nil))
+			if took := time.Since(began); w.Body.Len() != 30_000 || took > time.Second != isRefresh || took > responseTimeout {
+				t.Errorf("refresh %v: %d bytes took %v", isRefresh, w.Body.Len(), took)
+			}
+		}
+	})
 }
