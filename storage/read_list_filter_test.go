@@ -36,10 +36,21 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 		return want, err
 	}
 	within := func(s window.Span) bool { return f.Span.IsAll() || s.Overlaps(f.Span) }
+
+	// Values count from the start of the finest bucket that has node rows.
+	v, _, err := db.openListingView(ctx, nil, nil)
+	if err != nil {
+		return want, err
+	}
+	tiers, widened := v.cluster.Tiers, f.Span
+	widened.From = tiers[tiers.Finest(f.Span.From, v.snapshotState.cutoffs.nodeRows)].Width.Floor(f.Span.From)
+	v.close()
+	hasValues := func(s window.Span) bool { return f.Span.IsAll() || s.Overlaps(widened) }
+
 	selected := make(map[window.Metric][]string) // node IDs per metric
 	for _, info := range infos {
 		m := info.Metric
-		if !within(info.Span) {
+		if !hasValues(info.Span) {
 			continue
 		}
 		// exclude other resource labels
@@ -49,7 +60,7 @@ func bruteForce(ctx context.Context, db *DB, live map[seriesName][]window.Span, 
 		}
 		selected[m] = nil
 		for _, n := range nodes {
-			if within(n.Span) {
+			if hasValues(n.Span) {
 				selected[m] = append(selected[m], n.Node)
 			}
 		}

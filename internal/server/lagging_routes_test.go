@@ -172,7 +172,7 @@ var statelessRoutes = []string{
 
 	// These concern the process, the caller's session, or the protocol between members.
 	"/healthz", "/readyz", "/-/healthy", "/-/ready", "/grpc.health.v1.Health/", pprofPath,
-	"/login", "/logout", "/raft", "/" + dmtv1connect.PeerName + "/",
+	"/login", "/logout", "/raft", "/" + dmtv1connect.PeerName + "/", dmtv1connect.PeerSendersProcedure,
 }
 
 // methodOf returns the RPC of a route, or nil.
