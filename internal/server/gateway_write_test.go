@@ -197,3 +197,45 @@ func TestGateway_OTLPErrorsAreStatusMessages(t *testing.T) {
 		f(c.Addr(0), "", http.StatusUnauthorized, connect.CodeUnauthenticated)
 	})
 }
+
+// A gateway that writes to us gets batches for eu. It forwards only those that eu may have already.
+func TestGateway_BatchInDoubtGoesToItsCluster(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		us, eu := startCluster(t, 1), startCluster(t, 3)
+		status, err := dial(t, eu.Addr(eu.Leader())).tracker().Status(t.Context(), new(dmtv1.StatusRequest))
+		if err != nil {
+			t.Fatal(err)
+		}
+		ingest := func(g *server.Gateway, isInDoubt bool, value int64) error {
+			ctx := t.Context()
+			if isInDoubt {
+				ctx = api.WithHeader(ctx, http.Header{api.InDoubtHeader: {"1"}})
+			}
+			b := batchOf(1, 1, entry(t, "lat", "a", value))
+			b.ClusterId = status.GetClusterId()
+			_, err := dial(t, g.Addr()).tracker().Ingest(ctx, ingestRequest(b))
+			return err
+		}
+
+		g := startGateway(t, nil, us, eu)
+		wantReason(t, ingest(g, false, 1), api.ReasonClusterID, "")
+		wantReason(t, ingest(startGateway(t, nil, us), true, 1), api.ReasonClusterID, "")
+		wantReason(t, ingest(g, true, 1), "", "")
+		wantReason(t, ingest(g, true, 2), api.ReasonConflict, "")
+		wantCount(t, g.Addr(), "lat", 1)
+
+		// Neither a cluster without a leader nor one that is down makes the client retry at once.
+		eu.Kill(0)
+		eu.Kill(1)
+		wantReason(t, ingest(g, true, 1), api.ReasonClusterID, "")
+		eu.Kill(2)
+		wantReason(t, ingest(g, true, 1), api.ReasonClusterID, "")
+
+		g = startGateway(t, func(o *server.GatewayOptions) { o.Clusters[0].Addresses = []string{"127.0.0.1:1"} }, eu)
+		detail, _ := api.FromError(ingest(g, false, 1))
+		if detail.GetReason() != api.ReasonClusterUnavailable || detail.GetField() != api.FieldConnection {
+			t.Errorf("Ingest without a connection = %v, want the field %q", detail, api.FieldConnection)
+		}
+	})
+}

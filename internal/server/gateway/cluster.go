@@ -32,6 +32,7 @@ type cluster struct {
 	name      string
 	addresses []string // as configured
 	members   []*member
+	writer    dmtv1connect.TrackerClient
 
 	preferred  atomic.Int64           // index of the member to call first
 	verifiedID atomic.Pointer[string] // the cluster ID that no address has contradicted
@@ -336,11 +337,15 @@ func (t writeTransport) RoundTrip(r *http.Request) (res *http.Response, err erro
 			c.avoid(m)
 		}
 
-		op, ok := errors.AsType[*net.OpError](err)
-		isDialError := ok && op.Op == "dial"
-		if !isDialError || ctx.Err() != nil {
+		if !isDialError(err) || ctx.Err() != nil {
 			break
 		}
 	}
 	return res, err
+}
+
+// isDialError reports whether err shows that a request was not sent, for lack of a connection.
+func isDialError(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "dial"
 }

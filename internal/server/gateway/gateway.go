@@ -20,7 +20,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
@@ -107,8 +106,7 @@ func (cfg Config) Check() error {
 type Clusters struct {
 	cfg       Config
 	all       []*cluster
-	writeTo   *cluster                   // nil if writes are rejected
-	writer    dmtv1connect.TrackerClient // calls writeTo
+	writeTo   *cluster // nil if writes are rejected
 	transport *http.Transport
 	client    credentialTransport
 	hasTokens atomic.Bool
@@ -152,6 +150,7 @@ func New(cfg Config) (*Clusters, error) {
 			u, _ := parseAddress(address, cfg.CA != nil) // Check has validated it
 			c.members = append(c.members, newMember(address, u, reader))
 		}
+		c.writer = resend.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, responseLimit)
 
 		// A random start spreads several gateways over the members.
 		c.preferred.Store(rand.Int64N(int64(len(c.members))))
@@ -159,7 +158,6 @@ func New(cfg Config) (*Clusters, error) {
 
 		if c.name == cfg.WriteTo {
 			g.writeTo = c
-			g.writer = resend.NewTrackerClient(writeTransport{c, client}, "http://"+c.name, responseLimit)
 		}
 	}
 	return g, nil

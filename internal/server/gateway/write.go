@@ -36,8 +36,8 @@ const reportTimeout = 2 * time.Second
 
 // writeError converts the error of a write. The cluster's own errors keep their code and reason, which tell
 // senders whether to retry.
-func (g *Clusters) writeError(err error) *connect.Error {
-	name := g.writeTo.name
+func (c *cluster) writeError(err error) *connect.Error {
+	name := c.name
 	if wire, ok := errors.AsType[*connect.Error](err); ok && connect.IsWireError(err) {
 		_, hasDetail := api.FromError(err)
 		if hasDetail || wire.Code() != connect.CodeUnavailable {
@@ -49,6 +49,9 @@ func (g *Clusters) writeError(err error) *connect.Error {
 		Reason:       api.ReasonClusterUnavailable,
 		Limit:        name,
 		RetryAfterMs: api.ShortRetryMs,
+	}
+	if isDialError(err) {
+		detail.Field = api.FieldConnection
 	}
 	return api.Error(connect.CodeUnavailable, detail,
 		"cluster %s, which receives this gateway's writes, is unavailable: %v", name, err)
@@ -75,15 +78,18 @@ func forwardRPC[Q, R any](
 	}
 
 	ctx = resend.NewContext(ctx, admission.ReceivedBody(ctx))
-	res, err := method(g.writer, ctx, req)
+	res, err := method(g.writeTo.writer, ctx, req)
 	if err != nil {
-		return nil, g.writeError(err)
+		return nil, g.writeTo.writeError(err)
 	}
 	return res, nil
 }
 
 // Ingest forwards batches of sketches.
 func (g *Clusters) Ingest(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
+	if g.isForFormerCluster(ctx, req) {
+		return g.ingestInFormerCluster(ctx, req)
+	}
 	return forwardRPC(ctx, g, req, dmtv1connect.TrackerClient.Ingest)
 }
 
@@ -158,8 +164,8 @@ func (g *Clusters) WriteHandler(
 				return nil
 			},
 			ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
-				observeOutcome(g.writeError(err))
-				route.Reject(w, r, g.writeError(err))
+				observeOutcome(g.writeTo.writeError(err))
+				route.Reject(w, r, g.writeTo.writeError(err))
 			},
 			ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		}
