@@ -22,6 +22,7 @@ import (
 //  3. Queued deltas are grouped into batches with sequence numbers (send_batch.go, send_producer.go).
 //  4. The spool, if there is one, commits each batch before it is sent (send_spool.go).
 //  5. A goroutine per batch sends it until the cluster acknowledges or rejects it (send_ack.go).
+//     One that a former cluster may have waits for that cluster (send_set_aside.go).
 //  6. Losses go to the logger and the callbacks (send_report.go), and to the cluster (send_losses.go).
 //
 // Every delta ends in exactly one way: it is acknowledged, lost, or merged into another delta.
@@ -99,6 +100,7 @@ func newSender(conn *clusterConn, o Options) *sender {
 		nodeClock:    nodeClock{steps: stepDetector{origin: time.Now()}},
 		batchDone:    make(chan struct{}),
 
+		queue:           sendQueue{setAsideBatches: make(map[*batch]*setAsideState)},
 		batchesInFlight: make(map[*batch]struct{}),
 	}
 	s.nodeClock.steps.last = s.readClocks()
@@ -153,7 +155,9 @@ func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
 	}
 	unsent := s.sendAndWait(ctx, sources)
 	if unsent == nil {
-		s.awaitLossReport(ctx)
+		s.retrySetAsideBatches()
+		s.awaitLossReport(ctx) // it also waits for those attempts
+		unsent = s.remainingSetAsideError()
 	}
 	lost := s.takeAllUnreportedLosses(sources)
 	for _, a := range sources {

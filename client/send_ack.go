@@ -26,8 +26,7 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.producer.markBatchFinished(b.seq)
-	s.unspoolBatch(b)
+	s.finishBatch(b)
 	if len(b.deltas) > 0 {
 		s.stats.Batches++
 	}
@@ -52,6 +51,13 @@ func (s *sender) handleAcceptedBatch(b *batch, res *dmtv1.BatchResult) {
 		s.stats.SketchBytes += uint64(len(b.encodedDeltas[i].Sketch))
 		s.stats.AckedValues += d.valueCount
 	}
+}
+
+// finishBatch stops tracking b, but not its deltas. The caller holds sender.mu.
+func (s *sender) finishBatch(b *batch) {
+	b.producer.markBatchFinished(b.seq)
+	s.unspoolBatch(b)
+	delete(s.queue.setAsideBatches, b)
 }
 
 // recordUnidentifiedRejections finishes a batch in which the cluster rejected n sketches without
@@ -130,14 +136,20 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 }
 
 // requeueUnderNewProducer switches to a new producer ID and requeues the deltas of b. If b may
-// already have been ingested, resending could duplicate its values. The deltas are then reported as
-// lost instead.
+// already have been ingested, resending could duplicate its values. It then waits for its cluster if
+// this is another one. Otherwise its deltas are reported as lost.
 func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause error) {
 	s.replaceProducer(b, decision, cause)
-	if b.maybeIngested || len(b.deltas) > 0 && b.deltas[0].sendCount >= maxSendsPerDelta {
-		s.dropOrRequeueDeltas(b, b.deltas, decision, cause)
-	} else {
+
+	switch {
+	case !b.maybeIngested && (len(b.deltas) == 0 || b.deltas[0].sendCount < maxSendsPerDelta):
 		s.dropOrRequeueDeltas(b, nil, decision, nil)
+	case decision.reason == api.ReasonClusterID && len(b.deltas) > 0:
+		// Without any doubt, b has alternated between gateways that write to different clusters. It now stays with one.
+		b.maybeIngested = true
+		s.setAside(b, cause)
+	default:
+		s.dropOrRequeueDeltas(b, b.deltas, decision, cause)
 	}
 }
 
@@ -178,7 +190,7 @@ func (s *sender) resendUnderDerivedID(b *batch, cause error) {
 		b.deltas[0].sendCount++
 		s.queue.batchesToResend = append(s.queue.batchesToResend, b)
 	default:
-		s.dropOrRequeueDeltas(b, b.deltas, classifyError(err), joinErrors(cause, err))
+		s.requeueUnderNewProducer(b, classifyError(err), joinErrors(cause, err))
 	}
 }
 
@@ -253,14 +265,17 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	b.producer.markBatchFinished(b.seq)
-	s.unspoolBatch(b)
+	wasSetAside := s.queue.setAsideBatches[b] != nil
+	s.finishBatch(b)
 	s.restoreLosses(b)
 
 	faultyEntry, hasFaultyEntry := api.IndexInField(decision.invalidField, "entries")
 	var requeued []*delta
 	for i, d := range b.deltas {
 		if !isRejected[d] {
+			if wasSetAside {
+				s.moveDelta(d, d.sourceState.currentFlushWaitGroup())
+			}
 			s.spoolDelta(d)
 			requeued = append(requeued, d)
 			continue
@@ -275,10 +290,19 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 }
 
 // requeueOnClose returns the deltas of an unfinished batch to the queue during Close, so that Close
-// counts them as unsent. The spool is not changed: it still holds the batch.
+// counts them as unsent. The spool keeps the batch only if the cluster may have it.
 func (s *sender) requeueOnClose(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	// The next process would take any batch for one in doubt, which only its own cluster accepts, and only for a week.
+	if !b.maybeIngested && s.isSpooledBatch(b) {
+		s.unspoolBatch(b)
+		for _, d := range b.deltas {
+			s.spoolDelta(d)
+		}
+	}
+
 	s.queue.readyDeltas = append(b.deltas, s.queue.readyDeltas...)
 	s.queue.interruptedBatches = append(s.queue.interruptedBatches, b)
 }

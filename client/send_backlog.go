@@ -54,7 +54,16 @@ func (s *sender) batchRoomBytes() int64 {
 // not enough, it merges old deltas into wider buckets, and finally drops the oldest queued deltas.
 // The caller holds sender.mu.
 func (s *sender) enforceMemoryLimit() {
-	limit := s.memoryLimit()
+	// Values that can be neither merged nor dropped must not displace the new ones.
+	var exemptBytes int64
+	for _, state := range s.queue.setAsideBatches {
+		exemptBytes += state.memoryBytes
+	}
+	if s.isFreezing() {
+		exemptBytes += s.spool.frozenBytes
+	}
+
+	limit := s.memoryLimit() + exemptBytes
 	if s.queue.pendingBytes <= limit {
 		return
 	}
@@ -64,7 +73,7 @@ func (s *sender) enforceMemoryLimit() {
 
 	targets := make(map[mergeKey]*delta)
 	s.mergeIntoWiderBuckets(targets, bucketSeconds, math.MaxInt64, 0)
-	keep := int64(float64(limit) * shrinkTargetFraction)
+	keep := int64(float64(s.memoryLimit())*shrinkTargetFraction) + exemptBytes
 	for _, step := range coarsenSteps {
 		if s.queue.pendingBytes <= limit {
 			return
@@ -78,14 +87,15 @@ func (s *sender) enforceMemoryLimit() {
 		return
 	}
 
-	loss := RefusedError{Reason: ReasonMemory, Sketches: 1, Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(limit, " bytes")}
-	n := 0
-	for ; n < len(s.queue.readyDeltas) && s.queue.pendingBytes > keep; n++ {
-		d := s.queue.readyDeltas[n]
+	loss := RefusedError{Reason: ReasonMemory, Sketches: 1, Message: "memory limit for unsent sketches reached", Limit: fmt.Sprint(s.memoryLimit(), " bytes")}
+	s.queue.readyDeltas = slices.DeleteFunc(s.queue.readyDeltas, func(d *delta) bool {
+		if s.queue.pendingBytes <= keep || s.isFrozen(d) {
+			return false
+		}
 		s.releaseDelta(d)
 		s.recordLoss(d.sourceState, loss, d.toDropReport())
-	}
-	s.queue.readyDeltas = slices.Delete(s.queue.readyDeltas, 0, n)
+		return true
+	})
 }
 
 // mergeKey is equal for deltas that may be merged.
@@ -95,15 +105,12 @@ type mergeKey struct {
 	node        string
 	bucketStart int64
 	dating      dating
-
-	// While the spool is unwritable, it holds back its deltas. Merging one of them with a new delta
-	// would either delay the new values, or send values that a restart sends again.
-	hold spoolHold
+	isFrozen    bool // such a delta cannot be merged, and must not take the place of a target that can
 }
 
 // mergeKeyOf returns the key of d among buckets of the given width. The caller holds sender.mu.
 func (s *sender) mergeKeyOf(d *delta, width window.Width) mergeKey {
-	return mergeKey{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart), d.dating, s.spoolHoldOf(d)}
+	return mergeKey{d.sourceState, d.metric, d.node, width.Floor(d.bucketStart), d.dating, s.isFrozen(d)}
 }
 
 // mergeIntoWiderBuckets saves memory by merging the queued deltas of each series into buckets of
@@ -187,9 +194,9 @@ func (w *Coarsened) add(width window.Width, wideStart int64, values uint64) {
 }
 
 // mergeDeltaInto adds the values of src to dst and releases src. It returns false and changes
-// nothing if the merged sketch would be too large. The caller holds sender.mu.
+// nothing if the merged sketch would be too large, or a delta is frozen. The caller holds sender.mu.
 func (s *sender) mergeDeltaInto(dst, src *delta) bool {
-	if dst.valueCount+src.valueCount > sketch.MaxCount {
+	if dst.valueCount+src.valueCount > sketch.MaxCount || s.isFrozen(dst) || s.isFrozen(src) {
 		return false
 	}
 	x, y := &s.queue.mergeScratch[0], &s.queue.mergeScratch[1]

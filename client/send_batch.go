@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/http"
 	"slices"
 	"time"
 
@@ -86,14 +87,14 @@ type batch struct {
 // holds sender.mu.
 func (s *sender) startQueuedBatches() {
 	for len(s.batchesInFlight) < s.options.MaxInFlight && s.ctx.Err() == nil {
-		if i := slices.IndexFunc(s.queue.batchesToResend, s.isBatchSendable); i >= 0 {
+		if i := slices.IndexFunc(s.queue.batchesToResend, s.isBatchDue); i >= 0 {
 			b := s.queue.batchesToResend[i]
 			s.queue.batchesToResend = slices.Delete(s.queue.batchesToResend, i, i+1)
 			s.batchesInFlight[b] = struct{}{}
 			s.wg.Go(func() { s.deliverBatch(b) })
 			continue
 		}
-		needsEmptyBatch := s.lossReport.isDue() || s.needsProbe()
+		needsEmptyBatch := s.lossReport.isDue()
 		if len(s.queue.readyDeltas) == 0 && !needsEmptyBatch {
 			return
 		}
@@ -113,9 +114,6 @@ func (s *sender) startQueuedBatches() {
 			return
 		}
 		s.attachLosses(b)
-		if s.spool != nil {
-			s.spool.isProbeDue = false
-		}
 
 		s.batchesInFlight[b] = struct{}{}
 		s.wg.Go(func() { s.deliverBatch(b) })
@@ -131,6 +129,14 @@ func (s *sender) nextBatch() *batch {
 	}
 
 	b := s.newBatch()
+	b.setDeltas(deltas)
+	s.spoolBatch(b)
+	return b
+}
+
+// setDeltas encodes deltas for the cluster of b. The result must not change between releases, because a restart
+// builds the batch of a record.Mark again.
+func (b *batch) setDeltas(deltas []*delta) {
 	b.deltas = deltas
 	b.encodedDeltas = make([]record.Entry, len(deltas))
 	for i, d := range b.deltas {
@@ -142,8 +148,6 @@ func (s *sender) nextBatch() *batch {
 			Sketch: d.encodeAtPrecision(b.clusterInfo.precision),
 		}
 	}
-	s.spoolBatch(b)
-	return b
 }
 
 // newBatch returns an empty batch with the next sequence number. The caller holds sender.mu.
@@ -169,14 +173,7 @@ func (s *sender) takeSendableDeltas() []*delta {
 		return nil
 	}
 
-	limit := min(s.batchLimitBytes(), s.batchRoomBytes())
-	to, bytes := from+1, queue[from].wireBytes()
-	for ; to < len(queue) && to-from < maxBatchEntries && s.isSendable(queue[to]); to++ {
-		bytes += queue[to].wireBytes()
-		if bytes > limit {
-			break
-		}
-	}
+	to := from + s.countFitting(queue[from:], s.isSendable)
 	deltas := slices.Clone(queue[from:to])
 
 	if from > 0 {
@@ -186,6 +183,23 @@ func (s *sender) takeSendableDeltas() []*delta {
 		s.queue.readyDeltas = queue[to:]
 	}
 	return deltas
+}
+
+// countFitting returns how many of the first deltas are eligible and fit into a batch. A single one always fits. The
+// caller holds sender.mu.
+func (s *sender) countFitting(deltas []*delta, isEligible func(*delta) bool) int {
+	roomBytes := min(s.batchLimitBytes(), s.batchRoomBytes())
+	for i, d := range deltas {
+		if i == maxBatchEntries || !isEligible(d) {
+			return i
+		}
+
+		roomBytes -= d.wireBytes()
+		if roomBytes < 0 {
+			return max(i, 1)
+		}
+	}
+	return len(deltas)
 }
 
 // batchLimitBytes returns the size of batches that suits the cluster and the link. The caller holds sender.mu.
@@ -222,6 +236,8 @@ func (s *sender) fetchClusterInfo() {
 	if err != nil {
 		return // the client is closed
 	}
+
+	s.requestDrain()
 	if s.clusterInfo.isFresh(time.Now()) {
 		s.startQueuedBatches() // only the clock was needed
 		return
@@ -292,11 +308,10 @@ func (b *batch) emptyProto() *dmtv1.Batch {
 	}
 }
 
-// encodeAtPrecision returns the delta's encoded sketch, reduced to the given precision if
-// necessary. That is necessary only if the delta was encoded before the cluster's precision was
-// known.
+// encodeAtPrecision returns the delta's encoded sketch at the given precision. The two differ only if the
+// delta was encoded before the cluster's precision was known, or for another cluster.
 func (d *delta) encodeAtPrecision(precision int) []byte {
-	if int(d.precision) <= precision {
+	if int(d.precision) == precision {
 		return d.encodedSketch
 	}
 	var s sketch.Sketch
@@ -304,6 +319,7 @@ func (d *delta) encodeAtPrecision(precision int) []byte {
 		return d.encodedSketch // an older release spooled an unreadable sketch, which the cluster will reject
 	}
 	s.Coarsen(precision)
+	s.Refine(precision)
 	data, _ := s.AppendBinary(nil)
 	return data
 }
@@ -321,9 +337,9 @@ func (s *sender) deliverBatch(b *batch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// A stale spool holds back older deltas, so a wait for those comes no closer to its end. But the
+	// A stale spool holds back older deltas, so new ones bring a wait for those no closer to its end. But the
 	// deltas of a closed client run out.
-	if !s.isSpoolStale() || s.closed && len(b.deltas) > 0 {
+	if !s.isSpoolStale() || b.mayBeInSpool || s.closed && len(b.deltas) > 0 {
 		s.clock.restart()
 	}
 
@@ -331,6 +347,7 @@ func (s *sender) deliverBatch(b *batch) {
 	s.backpressureTimedOut = false
 	close(s.batchDone)
 	s.batchDone = make(chan struct{})
+	s.requestDrain()
 	s.startQueuedBatches()
 }
 
@@ -340,7 +357,6 @@ func (s *sender) sendBatch(b *batch) {
 	switch {
 	case err == nil:
 		s.handleAcceptedBatch(b, res)
-		s.clearStaleSpool()
 	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
 	case errors.Is(err, errWithdrawn):
@@ -361,20 +377,23 @@ func (s *sender) shouldWithdraw(b *batch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 
-	// An earlier process may have sent the whole batch, and an unwritable spool would hold back the empty one.
+	// An earlier call may have sent the whole batch, and an unwritable spool would hold back the empty one.
+	mayHaveBeenSent := b.isRecovered || s.queue.setAsideBatches[b] != nil
+	isHeld := s.hasHeldDeltas(b) && b != s.spool.markedBatch
+
 	// The factor keeps new batches from being withdrawn whenever the limit falls a little.
-	return !b.wasRejected && !b.isRecovered && len(b.deltas) > 1 && !s.hasHeldDeltas(b) && b.wireBytes() > 2*s.batchLimitBytes()
+	return !b.wasRejected && !mayHaveBeenSent && !isHeld && len(b.deltas) > 1 && b.wireBytes() > 2*s.batchLimitBytes()
 }
 
 // sendWithRetries sends message until it is acknowledged or rejected, or the client is closed. The
 // message is either the wire form of b, or an empty batch with the sequence number of b. shouldWithdraw may be nil.
 func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch, losses []*dmtv1.LossReport, shouldWithdraw func() bool) (*dmtv1.BatchResult, error) {
 	request := &dmtv1.IngestRequest{Batches: []*dmtv1.Batch{message}, Losses: losses}
-	policy := retryPolicy{maybeApplied: &b.maybeIngested, batchBytes: int64(proto.Size(request)), clock: s.clock, shouldWithdraw: shouldWithdraw}
+	policy := retryPolicy{batchBytes: int64(proto.Size(request)), clock: s.clock, shouldWithdraw: shouldWithdraw}
 	if shouldWithdraw != nil {
 		policy.shouldRebuild = func() bool { return s.shouldRebuild(b) }
 	}
-	res, err := callWithRetries(s.ctx, s.conn, policy, s.withClockCheck(b, request, newIngestAttempt(request)))
+	res, err := callWithRetries(s.ctx, s.conn, policy, s.withClockCheck(b, request, b.withDoubt(newIngestAttempt(request))))
 	if err != nil {
 		return nil, err
 	}
@@ -382,8 +401,33 @@ func (s *sender) sendWithRetries(b *batch, message *dmtv1.Batch, losses []*dmtv1
 	return res.GetResults()[0], nil
 }
 
+// ingestAttempt makes one attempt at an ingest request.
+type ingestAttempt = func(context.Context, *member) (*dmtv1.IngestResponse, error)
+
+// withDoubt extends try, which sends b, to maintain b.maybeIngested and to tell a gateway of it.
+func (b *batch) withDoubt(try ingestAttempt) ingestAttempt {
+	return func(ctx context.Context, m *member) (*dmtv1.IngestResponse, error) {
+		if b.maybeIngested {
+			ctx = api.WithHeader(ctx, http.Header{api.InDoubtHeader: {"1"}})
+		}
+
+		res, err := try(ctx, m)
+		if err != nil && mayHaveTakenEffect(err) {
+			b.maybeIngested = true
+		}
+		return res, err
+	}
+}
+
+// mayHaveTakenEffect reports whether a cluster may have applied a write that has failed with err.
+func mayHaveTakenEffect(err error) bool {
+	decision := classifyError(err)
+	wasNotForwarded := decision.reason == api.ReasonClusterUnavailable && decision.invalidField == api.FieldConnection
+	return decision.kind == failureRetryable && !wasNotForwarded && !isConnectError(err)
+}
+
 // newIngestAttempt returns a function that makes one attempt at a request with a single batch.
-func newIngestAttempt(request *dmtv1.IngestRequest) func(context.Context, *member) (*dmtv1.IngestResponse, error) {
+func newIngestAttempt(request *dmtv1.IngestRequest) ingestAttempt {
 	return func(ctx context.Context, m *member) (*dmtv1.IngestResponse, error) {
 		res, err := m.Ingest(ctx, request)
 		if err == nil && len(res.GetResults()) != 1 {

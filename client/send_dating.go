@@ -47,8 +47,9 @@ func (s *sender) dateNewDelta(d *delta) {
 
 // guessDating classifies a delta from the spool, which does not store whether values had a timestamp.
 func (s *sender) guessDating(d *delta) dating {
-	delay := d.createdUnix - d.bucketStart - int64(d.widenedBucketSeconds)
-	if d.bucketStart <= d.createdUnix && delay <= 2*bucketSeconds+int64(s.options.FlushEvery/time.Second) {
+	created := int64(d.createdUnix)
+	delay := created - d.bucketStart - int64(d.widenedBucketSeconds)
+	if d.bucketStart <= created && delay <= 2*bucketSeconds+int64(s.options.FlushEvery/time.Second) {
 		return recovered
 	}
 	return dated
@@ -63,7 +64,7 @@ func (s *sender) dateWaitingDeltas() {
 	// they cannot be from the future. If they are, the latest possible time is the best guess.
 	newest := int64(math.MinInt64)
 	for d := range s.listUncertainDeltas(recovered) {
-		newest = max(newest, d.createdUnix)
+		newest = max(newest, int64(d.createdUnix))
 	}
 
 	var shift time.Duration
@@ -82,12 +83,10 @@ func (s *sender) shiftDeltas(from dating, by time.Duration, to dating) {
 		if seconds == 0 {
 			continue
 		}
-		if d.needsRecord {
-			s.spoolMerge(d, d)
-		}
+		s.spoolShift(d, seconds)
 		d.bucketStart += seconds
 		if to == undated {
-			d.createdUnix += seconds // for guessDating and Options.SpoolAge
+			d.createdUnix += uint32(seconds) // for guessDating and Options.SpoolAge
 		}
 	}
 }

@@ -36,7 +36,6 @@ type delta struct {
 	sendCount            uint8 // number of batches that have contained this delta
 	dating               dating
 
-	createdUnix int64 // time when the delta was queued, in Unix seconds
 	deltaSpoolState
 }
 
@@ -103,6 +102,8 @@ type sendQueue struct {
 	// batches to send again under their original sequence numbers, mostly from the spool; they go
 	// before readyDeltas
 	batchesToResend []*batch
+	// batches that wait for a former cluster, in batchesToResend or in flight
+	setAsideBatches map[*batch]*setAsideState
 	// batches that Close has interrupted; their deltas are back in readyDeltas
 	interruptedBatches []*batch
 	pendingBytes       int64 // memory of all unacknowledged deltas, whether waiting for a flush, queued or in flight
@@ -127,17 +128,14 @@ func (s *sender) enqueue(l *deltaList) {
 		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
 	for _, d := range l.deltas {
-		d.flushWaitGroup = e
 		if d.valueCount > sketch.MaxCount {
 			s.recordLoss(a, RefusedError{Reason: ReasonRange, Field: "count", Sketches: 1,
 				Message: fmt.Sprintf("%d values are too many for one sketch", d.valueCount)}, d.toDropReport())
 			continue
 		}
-		e.pendingDeltaCount++
-		e.pendingValueCount += d.valueCount
+		s.trackDelta(d, e)
 		s.stats.Values += d.valueCount
-		s.queue.pendingBytes += d.memoryBytes()
-		d.createdUnix = now
+		d.createdUnix = uint32(now)
 		s.dateNewDelta(d)
 		s.spoolDelta(d)
 		a.deltasAwaitingFlush = append(a.deltasAwaitingFlush, d)
@@ -211,12 +209,29 @@ func (src *sourceState) moveDeltasToSendQueue() {
 	src.deltasAwaitingFlush, src.bytesAwaitingFlush = nil, 0
 }
 
-// releaseDelta stops tracking a delta that was acknowledged, rejected, dropped or merged into
-// another delta. The caller holds sender.mu.
-func (s *sender) releaseDelta(d *delta) {
+// trackDelta counts d as pending in g. The caller holds sender.mu.
+func (s *sender) trackDelta(d *delta, g *flushWaitGroup) {
+	d.flushWaitGroup = g
+	g.pendingDeltaCount++
+	g.pendingValueCount += d.valueCount
+	s.queue.pendingBytes += d.memoryBytes()
+}
+
+// untrackDelta undoes trackDelta. The caller holds sender.mu.
+func (s *sender) untrackDelta(d *delta) {
 	s.queue.pendingBytes -= d.memoryBytes()
-	s.unspoolDelta(d)
 	d.flushWaitGroup.pendingDeltaCount--
 	d.flushWaitGroup.pendingValueCount -= d.valueCount
 	d.flushWaitGroup.closeIfDone()
+}
+
+// releaseDelta stops tracking a delta that was acknowledged, rejected, dropped or merged into
+// another delta. The caller holds sender.mu.
+func (s *sender) releaseDelta(d *delta) {
+	s.unspoolDelta(d)
+	if s.spool != nil {
+		delete(s.spool.partsOfMerged, d)
+		delete(s.spool.shiftSeconds, d)
+	}
+	s.untrackDelta(d)
 }

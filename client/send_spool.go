@@ -24,7 +24,8 @@ const maxCommitBytes = 16 << 20
 // All spooled data is also in memory. After a write error, a new file is written from memory.
 //
 // This file tracks the changes, and send_spool_commit.go writes them. send_spool_open.go recovers
-// the records of an earlier process, and send_spool_unwritable.go has the rules for a failing disk.
+// the records of an earlier process. send_spool_unwritable.go has the rules for a failing disk, and
+// send_spool_drain.go sends the values of a full one.
 type spoolWriter struct {
 	commitRequests chan struct{}
 
@@ -47,6 +48,14 @@ type spoolWriter struct {
 	commitDone     chan struct{} // closed and replaced after each commit attempt
 	commitErr      error         // error of the last commit; nil if it succeeded
 	retryDelay     time.Duration
+	retryAt        time.Time // of the next commit, if commitErr is set
+
+	frozenBytes int64 // at least the memory of the deltas for which isFrozen holds
+
+	// partsOfMerged has the originals of each merged delta with values in the file, until its commit.
+	partsOfMerged map[*delta][]*delta
+	// shiftSeconds has the time by which deltas have moved since their record with fileID was written.
+	shiftSeconds map[*delta]int64
 
 	staleFile
 }
@@ -54,6 +63,8 @@ type spoolWriter struct {
 // deltaSpoolState holds the fields of a delta that are needed only if the client has a spool.
 type deltaSpoolState struct {
 	spoolID     uint64 // key of the delta's own record, if a commit has taken the delta since its last change
+	fileID      uint64 // key of the record that has exactly the values of this delta after the last successful commit, or 0
+	createdUnix uint32 // time when the delta was queued, in Unix seconds
 	needsRecord bool   // the delta is pending, and in no batch
 
 	// These fields describe the delta's values, whichever records hold them: its own, that of its
@@ -104,22 +115,66 @@ func (s *sender) unspoolDelta(d *delta) {
 	d.spoolID, d.needsRecord = 0, false
 }
 
-// spoolMerge must be called just before the values of src are added to dst. The caller holds sender.mu.
+// isFreezing reports whether a commit is in progress or has failed. The caller holds sender.mu.
+func (s *sender) isFreezing() bool {
+	return s.spool != nil && (s.spool.commit != nil || s.spool.commitErr != nil)
+}
+
+// isFrozen reports whether d may be neither merged nor dropped for lack of memory, because it may have to be sent
+// as the file has it. The caller holds sender.mu.
+func (s *sender) isFrozen(d *delta) bool {
+	return s.isFreezing() && (d.mayBeInSpool || d.isBeingWritten)
+}
+
+// spoolMerge must be called just before the values of src are added to dst. Neither is frozen. The caller holds sender.mu.
 func (s *sender) spoolMerge(dst, src *delta) {
 	sp := s.spool
 	if sp == nil {
 		return
 	}
-	if dst.isBeingWritten {
-		sp.commit.keepRecordOf(dst)
+
+	partsOf := func(d *delta) []*delta {
+		if parts := sp.partsOfMerged[d]; parts != nil {
+			return parts
+		}
+		original := new(*d)
+		if seconds := sp.shiftSeconds[d]; seconds != 0 {
+			sp.shiftSeconds[original] = seconds
+		}
+		return []*delta{original}
+	}
+	if dst.mayBeInSpool || src.mayBeInSpool {
+		sp.partsOfMerged[dst] = append(partsOf(dst), partsOf(src)...)
 	}
 
-	// If a commit has only a part of the merged values, its end does not update dst.
-	isPartlyWritten := dst.isBeingWritten != src.isBeingWritten
-	dst.mayBeInSpool = dst.mayBeInSpool || src.mayBeInSpool || isPartlyWritten
+	dst.fileID = 0
+	dst.mayBeInSpool = dst.mayBeInSpool || src.mayBeInSpool
 	dst.isInSpool = dst.isInSpool && src.isInSpool
-	dst.isBeingWritten = dst.isBeingWritten && src.isBeingWritten
 	s.spoolDelta(dst)
+}
+
+// spoolShift must be called just before the pending delta d moves in time, which even a frozen one may. The caller
+// holds sender.mu.
+func (s *sender) spoolShift(d *delta, seconds int64) {
+	sp := s.spool
+	if sp == nil {
+		return
+	}
+
+	for _, part := range sp.partsOfMerged[d] {
+		part.bucketStart += seconds
+		sp.shiftSeconds[part] += seconds
+	}
+	if d.fileID != 0 {
+		sp.shiftSeconds[d] += seconds
+	}
+	if sp.commit != nil {
+		sp.commit.shiftSeconds[d] += seconds
+	}
+
+	if d.needsRecord {
+		s.spoolDelta(d)
+	}
 }
 
 // spoolBatch schedules b to replace its deltas in the spool. The caller holds sender.mu.
@@ -144,6 +199,9 @@ func (s *sender) unspoolBatch(b *batch) {
 
 	sp := s.spool
 	delete(sp.batchesToStore, b)
+	if b == sp.markedBatch {
+		sp.markedBatch = nil
+	}
 	if !sp.needsRewrite {
 		sp.keysToRemove = append(sp.keysToRemove, b.toRecord().Key())
 	}
@@ -174,6 +232,13 @@ func (w *spoolWriter) resetChanges(needsRewrite bool) {
 	w.changedBytes = 0
 }
 
+// signalCommitDone resumes the sends that wait for the disk. The caller holds sender.mu.
+func (w *spoolWriter) signalCommitDone() {
+	close(w.commitDone)
+	w.commitDone = make(chan struct{})
+}
+
+// requestCommit wakes runSpool.
 func (w *spoolWriter) requestCommit() {
 	select {
 	case w.commitRequests <- struct{}{}:
@@ -186,13 +251,14 @@ func (w *spoolWriter) requestCommit() {
 func (s *sender) awaitBatchSpooled(b *batch) bool {
 	for {
 		s.mu.Lock()
-		if !s.isBatchSendable(b) {
+		isHeld := !s.isBatchSendable(b)
+		if isHeld && !s.awaitsMark(b) {
 			// Waiting here would take a slot from the batches of new values.
 			s.queue.batchesToResend = append(s.queue.batchesToResend, b)
 			s.mu.Unlock()
 			return false
 		}
-		if !s.isSpooledBatch(b) || b.isCurrentInSpool || s.isSpoolUnwritable() {
+		if !isHeld && (!s.isSpooledBatch(b) || b.isCurrentInSpool || s.isSpoolUnwritable()) {
 			s.mu.Unlock()
 			return true
 		}

@@ -20,32 +20,29 @@ const (
 	spoolRetryMax = 30 * time.Second
 )
 
-// runSpool is the goroutine that commits changes to the spool.
+// runSpool is the goroutine that commits changes to the spool, and drains it while that fails.
 func (s *sender) runSpool() {
 	sp := s.spool
 	timer := time.NewTimer(spoolIdleInterval)
 	defer timer.Stop()
 	for {
-		wake := sp.commitRequests
-		wait := spoolIdleInterval
-		var otherAttempt chan struct{}
-		s.mu.Lock()
-		if sp.commitErr != nil {
-			// after a write error, wait for the retry delay even if new sketches request a commit
-			wake, wait = nil, sp.retryDelay
-			otherAttempt = sp.commitDone
-		}
-		s.mu.Unlock()
-		timer.Reset(wait)
 		select {
 		case <-s.ctx.Done():
 			return // Close makes the final commit
-		case <-otherAttempt:
-			continue // Sync may have ended the failure
-		case <-wake:
+		case <-sp.commitRequests:
 		case <-timer.C:
 		}
-		_ = s.commitSpool() // commitSpool logs its error, and the next iteration retries
+
+		// After a write error, wait for the retry delay even if new sketches request a commit.
+		s.mu.Lock()
+		isDue := sp.commitErr == nil || !time.Now().Before(sp.retryAt)
+		s.mu.Unlock()
+		if isDue {
+			_ = s.commitSpool() // it logs its error, and a later iteration retries
+		}
+
+		s.drainStaleFile()
+		timer.Reset(spoolIdleInterval)
 	}
 }
 
@@ -100,8 +97,11 @@ func (s *sender) setSpoolResult(err error) error {
 		sp.commitErr, sp.retryDelay = nil, 0
 	}
 
-	close(sp.commitDone)
-	sp.commitDone = make(chan struct{})
+	if s.ctx.Err() == nil { // Close has put the deltas of unfinished batches into the queue
+		s.enforceMemoryLimit()
+	}
+
+	sp.signalCommitDone()
 	if wasUnwritable || err != nil {
 		s.startQueuedBatches()
 	}
@@ -125,6 +125,8 @@ func (s *sender) closeSpool() error {
 	} else if isLoaded {
 		_ = s.commitSpool() // it logs its error
 	}
+
+	s.drainStaleFile() // the last batch may just have finished
 	return joinErrors(err, s.spool.store.Close())
 }
 
@@ -185,15 +187,8 @@ type spoolCommit struct {
 	firstDeltaID uint64
 	producer     producerPosition
 
-	// the records of deltas that have changed since the commit began; guarded by sender.mu
-	keptRecords map[*delta]*record.Delta
-}
-
-// keepRecordOf makes the commit write d as it is now. The caller holds sender.mu.
-func (c *spoolCommit) keepRecordOf(d *delta) {
-	if c.keptRecords[d] == nil {
-		c.keptRecords[d] = d.toRecord()
-	}
+	// the time by which deltas have moved since the commit began; guarded by sender.mu
+	shiftSeconds map[*delta]int64
 }
 
 // recordsOf yields the records of c. It acquires sender.mu.
@@ -207,10 +202,8 @@ func (s *sender) recordsOf(c *spoolCommit) iter.Seq[record.Record] {
 
 		for i, d := range c.deltas {
 			s.mu.Lock()
-			r := c.keptRecords[d]
-			if r == nil {
-				r = d.toRecord()
-			}
+			r := d.toRecord()
+			r.Start -= c.shiftSeconds[d]
 			s.mu.Unlock()
 
 			r.ID = c.firstDeltaID + uint64(i)
@@ -229,7 +222,7 @@ func (s *sender) beginCommit() *spoolCommit {
 		keysToRemove: sp.keysToRemove,
 		firstDeltaID: sp.nextDeltaID,
 		producer:     producerPosition{s.producer, s.producer.finishedThroughSeq},
-		keptRecords:  make(map[*delta]*record.Delta),
+		shiftSeconds: make(map[*delta]int64),
 	}
 
 	deltas := slices.Values(sp.newDeltas)
@@ -261,40 +254,49 @@ func (s *sender) beginCommit() *spoolCommit {
 
 	sp.resetChanges(false)
 	sp.commit = c
+	sp.frozenBytes = s.queue.pendingBytes
 	return c
 }
 
 // finishCommit updates the spool state of the deltas and batches of c. Even a failed commit may have
 // changed the file. The caller holds sender.mu.
 func (s *sender) finishCommit(c *spoolCommit, changed bool, err error) {
-	finish := func(deltas []*delta) {
-		for _, d := range deltas {
-			d.mayBeInSpool = d.mayBeInSpool || changed
-			d.isInSpool = d.isInSpool || err == nil && d.isBeingWritten
-			d.isBeingWritten = false
+	sp := s.spool
+	finish := func(d *delta, fileID uint64) {
+		d.mayBeInSpool = d.mayBeInSpool || changed
+		d.isBeingWritten = false
+		if err == nil {
+			d.isInSpool = true
+			d.fileID = fileID
 		}
 	}
-	finish(c.deltas)
+	for i, d := range c.deltas {
+		finish(d, c.firstDeltaID+uint64(i))
+	}
 	for i, b := range c.batches {
-		finish(b.deltas)
+		for _, d := range b.deltas {
+			finish(d, 0)
+		}
 		b.mayBeInSpool = b.mayBeInSpool || changed
 		if err == nil {
 			b.isCurrentInSpool = c.batchRecords[i].Void == b.wasRejected
 		}
 	}
 
-	sp := s.spool
 	sp.commit = nil
 	if changed {
 		sp.recordChange(c.producer, err)
+		sp.partsOfMerged = make(map[*delta][]*delta) // the file has the merged deltas, or may have them
 	}
 	if err != nil {
 		sp.resetChanges(true)
+	} else {
+		sp.shiftSeconds = c.shiftSeconds
 	}
 }
 
 func (d *delta) toRecord() *record.Delta {
-	return &record.Delta{Created: d.createdUnix, Entry: record.Entry{
+	return &record.Delta{Created: int64(d.createdUnix), Entry: record.Entry{
 		Metric: string(d.metric), Node: d.node, Start: d.bucketStart, Width: int64(d.widenedBucketSeconds), Sketch: d.encodedSketch,
 	}}
 }

@@ -151,12 +151,14 @@ func TestSpool_StoredDeltaWaitsForCommit(t *testing.T) {
 	}
 }
 
-// faultyStore is a store that can simulate a disk so full that it cannot even truncate a file.
+// faultyStore is a store that can simulate a disk so full that it cannot even rename or truncate a file.
 type faultyStore struct {
 	record.Store
 	full   bool
 	torn   bool // failed commits still reach the file
 	failed int
+
+	allowsRenames bool // and truncations, as an ordinary full disk does
 }
 
 var errFull = errors.New("no space left on device")
@@ -182,9 +184,16 @@ func (s *faultyStore) Rewrite(all iter.Seq[record.Record]) (bool, error) {
 	return s.Store.Rewrite(all)
 }
 
-func (s *faultyStore) Clear() (bool, error) {
-	if s.full {
-		return false, errFull
+func (s *faultyStore) Mark(m *record.Mark) error {
+	if s.full && !s.allowsRenames {
+		return errFull
+	}
+	return s.Store.Mark(m)
+}
+
+func (s *faultyStore) Clear() error {
+	if s.full && !s.allowsRenames {
+		return errFull
 	}
 	return s.Store.Clear()
 }

@@ -45,6 +45,8 @@ func (s *sender) openStore(store record.Store, dir string, waitForDisk bool) err
 			commitDone:     make(chan struct{}),
 			nextDeltaID:    1,
 			batchesToStore: make(map[*batch]struct{}),
+			partsOfMerged:  make(map[*delta][]*delta),
+			shiftSeconds:   make(map[*delta]int64),
 		}
 	}
 
@@ -56,7 +58,7 @@ func (s *sender) openStore(store record.Store, dir string, waitForDisk bool) err
 
 	found, err := s.loadSpool(store)
 	if err == nil {
-		_, err = store.Rewrite(found.records) // commits need an intact file, and the copy is compact
+		err = found.copyToNewFile(store) // commits need an intact file, and the copy is compact
 	}
 	isTolerated := errors.Is(err, record.ErrUnwritable) && (found != nil || waitForDisk)
 	if err != nil && !isTolerated {
@@ -89,12 +91,6 @@ func (s *sender) startSpool(sp *spoolWriter, dir string, store record.Store, fou
 		s.spoolDelta(d)
 	}
 
-	if found != nil {
-		for _, b := range found.batches {
-			// Without the rewrite, the batch may be a commit that never became durable.
-			b.isCurrentInSpool = writeErr == nil
-		}
-	}
 	if writeErr != nil {
 		sp.resetChanges(true)
 		s.handleUnwritableSpool(writeErr)
@@ -118,7 +114,6 @@ func (s *sender) loadSpoolLate() error {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.spool.isLoadedDuringClose = s.closed
 	s.recoverSpool(found)
 	return nil
 }
@@ -128,6 +123,29 @@ type spoolContents struct {
 	deltas     []*delta // oldest first, with the keys 1, 2, and so on
 	batches    []*batch
 	corruption []error
+	file       staleFile
+}
+
+// copyToNewFile replaces the file from which c was loaded.
+func (c *spoolContents) copyToNewFile(store record.Store) error {
+	changed, err := store.Rewrite(c.records)
+	if changed {
+		c.file.recordChange(producerPosition{}, err)
+	}
+	if err != nil {
+		return err
+	}
+
+	for _, d := range c.deltas {
+		d.fileID = d.spoolID
+	}
+	for _, b := range c.batches {
+		b.isCurrentInSpool = true
+		for _, d := range b.deltas {
+			d.fileID = 0
+		}
+	}
+	return nil
 }
 
 // records yields the records of c, which must not have been queued yet.
@@ -159,24 +177,39 @@ func (s *sender) loadSpool(store record.Store) (*spoolContents, error) {
 	newDelta := func(e record.Entry, createdUnix int64) *delta {
 		return &delta{
 			metric: window.Metric(intern(e.Metric)), node: intern(e.Node),
-			bucketStart: e.Start, widenedBucketSeconds: int32(e.Width), createdUnix: createdUnix,
+			bucketStart: e.Start, widenedBucketSeconds: int32(e.Width),
 			valueCount: e.Count, encodedSketch: e.Sketch, precision: uint8(e.Precision),
-			deltaSpoolState: deltaSpoolState{mayBeInSpool: true, isInSpool: true},
+			deltaSpoolState: deltaSpoolState{createdUnix: uint32(createdUnix), mayBeInSpool: true, isInSpool: true},
 		}
 	}
 
-	found := &spoolContents{}
+	newBatch := func(r *record.Batch) *batch {
+		return &batch{
+			producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, seqsFinishedOutOfOrder: make(map[uint64]struct{})},
+			seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, wasRejected: r.Void, maybeIngested: true,
+			isRecovered: true,
+			clusterInfo: clusterInfo{id: r.ClusterID}, encodedDeltas: r.Entries, mayBeInSpool: true,
+		}
+	}
+
+	found := &spoolContents{file: staleFile{mayHaveRecords: true, needsSync: true}}
+	mark := &found.file.mark
+	var markedDeltas []*delta
 	corruption, err := store.Load(func(r record.Record) {
 		switch r := r.(type) {
+		case *record.Mark:
+			*mark = *r
 		case *record.Delta:
-			found.deltas = append(found.deltas, newDelta(r.Entry, r.Created))
-		case *record.Batch:
-			b := &batch{
-				producer: &producer{id: r.Producer, nextSeq: math.MaxUint64, seqsFinishedOutOfOrder: make(map[uint64]struct{})},
-				seq:      r.Seq, clusterClockMs: r.SeenMs, createdUnix: r.Created, wasRejected: r.Void, maybeIngested: true,
-				isRecovered: true,
-				clusterInfo: clusterInfo{id: r.ClusterID}, encodedDeltas: r.Entries, mayBeInSpool: true,
+			d := newDelta(r.Entry, r.Created)
+			d.fileID = r.ID
+			if r.ID >= mark.FirstDelta+mark.DeltaCount {
+				found.deltas = append(found.deltas, d)
+			} else if r.ID >= mark.FirstDelta {
+				d.bucketStart += mark.ShiftSeconds
+				markedDeltas = append(markedDeltas, d)
 			}
+		case *record.Batch:
+			b := newBatch(r)
 			for _, e := range r.Entries {
 				d := newDelta(e, r.Created)
 				d.sendCount = 1
@@ -189,6 +222,14 @@ func (s *sender) loadSpool(store record.Store) (*spoolContents, error) {
 		return nil, err
 	}
 	found.corruption = corruption
+
+	if len(markedDeltas) > 0 {
+		b := newBatch(&mark.Batch)
+		b.clusterInfo.precision, b.clusterInfo.baseWidth = mark.Precision, mark.BaseWidth
+		b.setDeltas(markedDeltas)
+		found.batches = append(found.batches, b)
+		found.file.markedBatch = b
+	}
 
 	slices.SortStableFunc(found.deltas, func(a, b *delta) int { return cmp.Compare(a.bucketStart, b.bucketStart) })
 	for i, d := range found.deltas {
@@ -204,7 +245,8 @@ func (s *sender) loadSpool(store record.Store) (*spoolContents, error) {
 // records as lost. The caller holds commitMu and sender.mu.
 func (s *sender) recoverSpool(found *spoolContents) {
 	sp := s.spool
-	sp.isLoaded, sp.mayHaveRecords = true, true
+	sp.isLoaded = true
+	sp.staleFile = found.file
 	sp.nextDeltaID = uint64(len(found.deltas)) + 1
 	for _, err := range found.corruption {
 		s.log.Error("spool is corrupt, keeping the readable records", "error", err)
@@ -214,11 +256,9 @@ func (s *sender) recoverSpool(found *spoolContents) {
 	values := uint64(0)
 	track := func(deltas []*delta) {
 		for _, d := range deltas {
-			d.flushWaitGroup = s.recoveredSource.currentFlushWaitGroup()
-			d.flushWaitGroup.pendingDeltaCount++
-			d.flushWaitGroup.pendingValueCount += d.valueCount
+			s.trackDelta(d, s.recoveredSource.currentFlushWaitGroup())
 			d.dating = s.guessDating(d)
-			s.queue.pendingBytes += d.memoryBytes()
+			sp.frozenBytes += d.memoryBytes()
 			values += d.valueCount
 		}
 	}
@@ -226,6 +266,11 @@ func (s *sender) recoverSpool(found *spoolContents) {
 	for _, b := range found.batches {
 		track(b.deltas)
 		sp.batchesToStore[b] = struct{}{}
+	}
+	if b := sp.markedBatch; b != nil {
+		for _, d := range b.deltas {
+			sp.shiftSeconds[d] = sp.mark.ShiftSeconds
+		}
 	}
 	if values > 0 {
 		s.stats.Recovered += values
@@ -254,16 +299,18 @@ func (emptyValueSource) rejectNewValues()            {}
 func (emptyValueSource) countUnqueuedValues(*Stats)  {}
 func (emptyValueSource) isIdle() bool                { return false }
 
-// dropExpiredSpoolData drops queued data that is older than Options.SpoolAge. It skips batches in
-// flight, which are few. The caller holds sender.mu.
+// dropExpiredSpoolData drops queued data that is older than Options.SpoolAge, and batches that have waited in vain
+// for a former cluster. It skips batches in flight, which are few. The caller holds sender.mu.
+//
+// By default nothing else expires. An unsent delta cannot be a duplicate, and the cluster knows best whether it can
+// still recognise a batch.
 func (s *sender) dropExpiredSpoolData(now time.Time) {
-	if s.spool == nil || s.options.SpoolAge < 0 {
-		return
-	}
 	age := cmp.Or(s.options.SpoolAge, defaultSpoolAge)
-	oldest := now.Add(-age).Unix()
+	isTooOld := func(createdUnix int64) bool {
+		return s.spool != nil && s.options.SpoolAge > 0 && createdUnix < now.Add(-age).Unix()
+	}
 	drop := func(d *delta, mayBeCounted bool) {
-		message := "in the spool for too long"
+		message := "kept for too long"
 		if mayBeCounted {
 			message += ", after it was sent without a response: may have been counted"
 		}
@@ -272,32 +319,30 @@ func (s *sender) dropExpiredSpoolData(now time.Time) {
 		s.recordLossLocally(d.sourceState, RefusedError{Reason: ReasonAge, Sketches: 1, Message: message, Limit: fmt.Sprint(age)}, d.toDropReport())
 		s.reportLoss(d.sourceState, ReasonAge, d.toDropReport(), mayBeCounted)
 	}
-	ready := s.queue.readyDeltas[:0]
-	for _, d := range s.queue.readyDeltas {
-		// By default, unsent deltas do not expire: sending them late cannot cause a duplicate.
-		if d.createdUnix >= oldest || s.options.SpoolAge == 0 {
-			ready = append(ready, d)
-			continue
-		}
-		drop(d, false)
+
+	if s.options.SpoolAge > 0 {
+		s.queue.readyDeltas = slices.DeleteFunc(s.queue.readyDeltas, func(d *delta) bool {
+			if !isTooOld(int64(d.createdUnix)) {
+				return false
+			}
+			drop(d, false)
+			return true
+		})
 	}
-	clear(s.queue.readyDeltas[len(ready):])
-	s.queue.readyDeltas = ready
-	replays := s.queue.batchesToResend[:0]
-	for _, b := range s.queue.batchesToResend {
-		if b.createdUnix >= oldest {
-			replays = append(replays, b)
-			continue
+
+	s.queue.batchesToResend = slices.DeleteFunc(s.queue.batchesToResend, func(b *batch) bool {
+		if !isTooOld(b.createdUnix) && !s.hasWaitedInVain(b) {
+			return false
 		}
-		s.unspoolBatch(b)
-		s.restoreLosses(b)
+
 		if b.producer == s.producer {
-			s.startNextProducer() // b would hold up the window of this one for ever
+			s.startNextProducer() // the cluster would never get the number of b
 		}
+		s.finishBatch(b)
+		s.restoreLosses(b)
 		for _, d := range b.deltas {
 			drop(d, true)
 		}
-	}
-	clear(s.queue.batchesToResend[len(replays):])
-	s.queue.batchesToResend = replays
+		return true
+	})
 }

@@ -28,9 +28,10 @@ import (
 // test knows the fate of each:
 //
 //   - None is ingested twice.
-//   - While the cluster responds, a new value arrives. So does the backlog, unless the file cannot be cleared.
-//   - A value that Sync or Close called durable is lost only at the memory limit, or if the process ends after the file
-//     was cleared. The file is cleared only after an acknowledgement, and its values then wait for no flush.
+//   - While the cluster responds, a new value arrives. So does the backlog on a full disk, unless the file has a rejected
+//     batch or a commit of unknown outcome.
+//   - A value that Sync or Close called durable is lost only at the memory limit, and only before the disk fails.
+//   - The file is emptied only when the cluster has its values.
 //
 // A seed decides the faults, but not the order in which goroutines meet them.
 func TestSpool_SurvivesDiskErrorsKillsAndOutages(t *testing.T) {
@@ -48,7 +49,7 @@ type diskState int
 
 const (
 	diskHealthy   diskState = iota
-	diskFull                // a file can only be cleared
+	diskFull                // a file can only be marked or cleared
 	diskReadOnly            // every write fails, and changes nothing
 	diskFailsSync           // writes often fail, and may or may not be durable
 )
@@ -69,25 +70,22 @@ type nodeSim struct {
 	network *fakeNetwork
 	steps   *rand.Rand // used only by the test's goroutine
 
-	mu              sync.Mutex // guards the fields below
-	faults          *rand.Rand
-	client          *Client
-	recorder        *Recorder
-	isDead          bool // the process was killed, so nothing that its goroutines still do has an effect
-	stepsUntilKill  int  // number of writes and requests; 0 for never
-	disk            diskState
-	isOutage        bool
-	isFlaky         bool      // requests get lost, and batches are rejected
-	versions        []simFile // a power failure leaves any of them, and a kill the last
-	loadedVersion   int       // the process cannot know that the versions before this one may return
-	lastRequestAt   time.Time
-	ingestCounts    []int  // by value
-	isDurable       []bool // by value: the client has promised that it survives a kill
-	mayBeDropped    []bool // by value
-	firstOfProcess  int    // first value of the present process
-	clearedValues   []int  // those that the present process has cleared from the file
-	clearCount      int
-	clearsAtPromise int // clearCount when the client last wrote all values to the file
+	mu             sync.Mutex // guards the fields below
+	faults         *rand.Rand
+	client         *Client
+	recorder       *Recorder
+	isDead         bool // the process was killed, so nothing that its goroutines still do has an effect
+	stepsUntilKill int  // number of writes and requests; 0 for never
+	disk           diskState
+	isOutage       bool
+	isFlaky        bool      // requests get lost, and batches are rejected
+	versions       []simFile // a power failure leaves any of them, and a kill the last
+	loadedVersion  int       // the process cannot know that the versions before this one may return
+	ingestCounts   []int     // by value
+	isDurable      []bool    // by value: the client has promised that it survives a kill
+	mayBeDropped   []bool    // by value
+	firstOfProcess int       // first value of the present process
+	mayBeStuck     bool      // a rejection or a failed sync may have left values in the file that wait for a commit
 }
 
 func newNodeSim(t *testing.T, seed uint64) *nodeSim {
@@ -152,7 +150,6 @@ func (n *nodeSim) startProcess() {
 		n.isDead, n.stepsUntilKill = false, 0
 		n.loadedVersion = 0
 		n.firstOfProcess = len(n.ingestCounts)
-		n.clearedValues = nil
 	})
 
 	if err := c.sender.openStore(&simStore{nodeSim: n}, "sim", true); err != nil {
@@ -173,9 +170,6 @@ func (n *nodeSim) endProcess() {
 	}
 
 	n.locked(func() {
-		if n.clearCount > n.clearsAtPromise {
-			clear(n.isDurable)
-		}
 		if n.steps.IntN(2) == 0 { // a power failure
 			n.versions = []simFile{n.versions[n.steps.IntN(len(n.versions))]}
 		}
@@ -299,7 +293,6 @@ func (n *nodeSim) checkDelivery() {
 	n.locked(func() { n.isOutage, n.isFlaky = false, false })
 	time.Sleep(3 * time.Minute)
 	synctest.Wait()
-	n.checkClearedValues()
 
 	if flushEvery := n.client.options.FlushEvery; flushEvery > time.Minute {
 		time.Sleep(flushEvery + flushEvery/10)
@@ -308,28 +301,13 @@ func (n *nodeSim) checkDelivery() {
 
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.disk != diskReadOnly {
+	if n.disk == diskHealthy || n.disk == diskFull && !n.mayBeStuck {
 		from = 0
 	}
 	for value := from; value < to; value++ {
 		isKnown := value >= n.firstOfProcess || n.isDurable[value]
 		if isKnown && n.ingestCounts[value] == 0 && !n.mayBeDropped[value] {
 			n.t.Errorf("value %d has not arrived, with disk state %d", value, n.disk)
-		}
-	}
-}
-
-// checkClearedValues checks that the values of a cleared file have arrived, although their flush may not be due.
-func (n *nodeSim) checkClearedValues() {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.disk == diskReadOnly {
-		return // they may be in a later file, which holds them back
-	}
-
-	for _, value := range n.clearedValues {
-		if n.ingestCounts[value] == 0 && !n.mayBeDropped[value] {
-			n.t.Errorf("value %d was cleared from the spool, but has not arrived; FlushEvery is %v", value, n.client.options.FlushEvery)
 		}
 	}
 }
@@ -363,7 +341,6 @@ func (n *nodeSim) chooseNetworkFault(string, string) fault {
 		return lostRequest
 	}
 
-	n.lastRequestAt = time.Now()
 	switch {
 	case n.countStep():
 		return lostResponse
@@ -378,6 +355,7 @@ func (n *nodeSim) admitBatch(b *dmtv1.Batch) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.isFlaky && len(b.GetEntries()) > 1 && n.faults.IntN(3) == 0 {
+		n.mayBeStuck = true
 		return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonTooLarge}, "too large")
 	}
 	return nil
@@ -436,6 +414,8 @@ type simStore struct {
 	mayCommit bool
 }
 
+var simMarkKey = string(new(record.Mark).Key())
+
 var errSimDisk = fmt.Errorf("simulated: %w", record.ErrUnwritable)
 
 func (s *simStore) Load(add func(record.Record)) ([]error, error) {
@@ -446,7 +426,11 @@ func (s *simStore) Load(add func(record.Record)) ([]error, error) {
 	}
 
 	file := s.versions[len(s.versions)-1]
-	for _, key := range slices.Sorted(maps.Keys(file)) {
+	keys := slices.Sorted(maps.Keys(file))
+	if file[simMarkKey] != nil {
+		keys = append([]string{simMarkKey}, keys[:len(keys)-1]...)
+	}
+	for _, key := range keys {
 		r, err := record.Decode([]byte(key), file[key])
 		if err != nil {
 			s.t.Error(err)
@@ -495,31 +479,59 @@ func (s *simStore) putAndWrite(file simFile, put iter.Seq[record.Record]) (chang
 	defer s.mu.Unlock()
 	changed, err = s.write(file, s.disk == diskFull || s.disk == diskReadOnly)
 	s.mayCommit = err == nil
-	if err == nil {
-		s.clearsAtPromise = s.clearCount
-	}
+	s.mayBeStuck = s.mayBeStuck && !changed || changed && err != nil || hasVoidBatch(file)
 	return changed, err
 }
 
-func (s *simStore) Clear() (changed bool, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if time.Since(s.lastRequestAt) > 0 {
-		s.t.Error("Clear without a response of the cluster")
-	}
-
-	before := s.versions[s.loadedVersion:]
-	changed, err = s.write(simFile{}, s.disk == diskReadOnly)
-	s.mayCommit = false
-	if err == nil {
-		for _, file := range before {
-			s.clearedValues = append(s.clearedValues, s.listValues(file)...)
+func hasVoidBatch(file simFile) bool {
+	for key, value := range file {
+		r, _ := record.Decode([]byte(key), value) // Load reports an error
+		if b, ok := r.(*record.Batch); ok && b.Void {
+			return true
 		}
 	}
-	if changed {
-		s.clearCount++
+	return false
+}
+
+func (s *simStore) Sync() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, err := s.write(s.versions[len(s.versions)-1], s.disk == diskReadOnly)
+	return err
+}
+
+func (s *simStore) Mark(m *record.Mark) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	// A rename does not make the content of a file durable.
+	var versions []simFile
+	for _, file := range s.versions {
+		file = maps.Clone(file)
+		file[simMarkKey] = m.AppendValue(nil)
+		versions = append(versions, file)
 	}
-	return changed, err
+
+	s.mayCommit = false
+	_, err := s.write(versions[len(versions)-1], s.disk == diskReadOnly)
+	if err == nil {
+		s.versions = versions
+	}
+	return err
+}
+
+func (s *simStore) Clear() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, value := range s.listValues(s.versions[len(s.versions)-1]) {
+		if s.ingestCounts[value] == 0 && !s.mayBeDropped[value] && s.client.options.MaxPendingBytes > 4<<10 {
+			s.t.Errorf("Clear of value %d, which has not arrived", value)
+		}
+	}
+
+	s.mayCommit = false
+	_, err := s.write(simFile{}, s.disk == diskReadOnly)
+	return err
 }
 
 // write makes file the content of the disk, as far as the faults allow. The caller holds s.mu.

@@ -380,8 +380,8 @@ func TestSpool_DropsOldRecords(t *testing.T) {
 	})
 }
 
-// After more than a week offline, only batches that may have been ingested are dropped.
-func TestSpool_KeepsOldUnsentDeltas(t *testing.T) {
+// After more than a week by the local clock, the cluster decides whether it still recognises a batch.
+func TestSpool_KeepsOldRecordsByDefault(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newSpoolFixture(t)
@@ -404,13 +404,10 @@ func TestSpool_KeepsOldUnsentDeltas(t *testing.T) {
 		time.Sleep(8 * 24 * time.Hour)
 		l.w.setFaults(nil)
 		c = l.start(t, Options{})
-		if err := c.Flush(t.Context()); !isRefusedFor(err, ReasonAge) {
-			t.Errorf("Flush = %v, want the batch given up", err)
+		flush(t, c)
+		if n := l.f.valueCount("m"); n != 5 {
+			t.Errorf("%d values arrived, want 5", n)
 		}
-		if n := l.f.valueCount("m"); n != 3 || c.Stats().Dropped != 2 {
-			t.Errorf("%d values arrived, %d dropped; want 3, 2", n, c.Stats().Dropped)
-		}
-		checkLosses(t, l.f, map[string]uint64{"m n1 age?": 2})
 		closeNow(t, c)
 	})
 }

@@ -63,7 +63,7 @@ func TestSpool_BacklogLeavesAFullDiskAfterARestart(t *testing.T) {
 		if n := l.f.valueCount("old"); n != 3 {
 			t.Errorf("%d values arrived, want 3", n)
 		}
-		for _, want := range []string{"spool cannot be written", "spool has been emptied"} {
+		for _, want := range []string{"spool cannot be written", "spool has been drained"} {
 			if !strings.Contains(log.String(), want) {
 				t.Errorf("the log lacks %q:\n%s", want, &log)
 			}
@@ -72,7 +72,7 @@ func TestSpool_BacklogLeavesAFullDiskAfterARestart(t *testing.T) {
 	})
 }
 
-func TestSpool_EmptiedValuesDoNotWaitForTheirFlush(t *testing.T) {
+func TestSpool_FullDiskDrainsWithoutWaitingForAFlush(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newSpoolFixture(t)
@@ -128,8 +128,8 @@ func TestSpool_FullDiskKeepsTheBacklogWithoutAnAcknowledgement(t *testing.T) {
 		if unsent == nil || unsent.Values != 4 || unsent.Spooled != 3 || c.Stats().Dropped != 1 || !errors.Is(err, syscall.ENOSPC) {
 			t.Errorf("Close = %v with %d dropped, want 3 of 4 values in the spool, and its error", err, c.Stats().Dropped)
 		}
-		if n := len(readSpool(t, l.dir)); n != 1 {
-			t.Errorf("the spool has %d records, want 1", n)
+		if n := countSpooledValues(t, l.dir); n != 3 {
+			t.Errorf("the spool has %d values, want 3", n)
 		}
 	})
 }
@@ -223,8 +223,8 @@ func TestSpool_AnotherDirectoryReplacesOneThatCannotBeOpened(t *testing.T) {
 	})
 }
 
-// Close does not wait for values that it did not know, so they must stay on disk.
-func TestSpool_IsNotClearedIfItIsOpenedDuringClose(t *testing.T) {
+// Close does not wait for values that it did not know, so they must stay on disk until they are sent.
+func TestSpool_LosesNothingIfItIsOpenedDuringClose(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newSpoolFixture(t)
@@ -243,8 +243,9 @@ func TestSpool_IsNotClearedIfItIsOpenedDuringClose(t *testing.T) {
 			t.Errorf("Close = %v, want the new value delivered", err)
 		}
 
-		if n := len(readSpool(t, l.dir)); n != 1 || l.f.valueCount("new") != 1 {
-			t.Errorf("the spool has %d records, and %d new values arrived; want 1 and 1", n, l.f.valueCount("new"))
+		mustClose(t, l.start(t, Options{}))
+		if old, fresh := l.f.valueCount("old"), l.f.valueCount("new"); old != 3 || fresh != 1 {
+			t.Errorf("%d old and %d new values arrived, want 3 and 1", old, fresh)
 		}
 	})
 }
@@ -252,7 +253,7 @@ func TestSpool_IsNotClearedIfItIsOpenedDuringClose(t *testing.T) {
 // holdRejectedBatch returns a client whose disk has failed between the commit of a batch and its rejection.
 func holdRejectedBatch(t *testing.T, l *spoolFixture) (*Client, *faultyStore) {
 	t.Helper()
-	c := l.start(t, Options{MaxInFlight: 1, Logger: slog.New(slog.DiscardHandler)})
+	c := l.start(t, Options{MaxInFlight: 1, SpoolAge: defaultSpoolAge, Logger: slog.New(slog.DiscardHandler)})
 	disk := replaceDisk(c, false)
 	l.f.admit = func(b *dmtv1.Batch) error {
 		if b.GetEntries()[0].GetMetric() != "rejected" {
@@ -475,7 +476,7 @@ func TestSpool_RecoveredBatchWaitsForADurableFile(t *testing.T) {
 	})
 }
 
-func TestSpool_HeldValuesWaitForTheSyncOfTheTruncation(t *testing.T) {
+func TestSpool_RecoveredDeltasWaitForADurableFile(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		l := newSpoolFixture(t)
@@ -488,8 +489,8 @@ func TestSpool_HeldValuesWaitForTheSyncOfTheTruncation(t *testing.T) {
 		})()
 
 		err := l.start(t, Options{}).Close(t.Context())
-		if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Values != 3 || unsent.Spooled != 0 {
-			t.Errorf("Close = %v, want 3 values that are neither sent nor spooled", err)
+		if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Values != 3 || unsent.Spooled != 3 {
+			t.Errorf("Close = %v, want 3 values in the spool", err)
 		}
 	})
 }
@@ -540,7 +541,7 @@ func (s interruptedStore) Rewrite(all iter.Seq[record.Record]) (bool, error) {
 	return s.Store.Rewrite(all)
 }
 
-// Deltas are merged with a new one during or after their commit, and the next commit fails.
+// A new delta exceeds the memory limit during or after the commit of others, and the next commit fails.
 func TestSpool_MergeAroundACommit(t *testing.T) {
 	t.Parallel()
 	f := func(oldDeltas uint64, newStart int64, isDuringCommit bool) {
@@ -571,11 +572,11 @@ func TestSpool_MergeAroundACommit(t *testing.T) {
 				synctest.Wait()
 			}
 
-			if n := sendableValues(c); n != 0 {
-				t.Errorf("%d values are sendable, want none", n)
+			if n := sendableValues(c); n != 1 {
+				t.Errorf("%d values are sendable, want only the new one", n)
 			}
 			unsent, _ := errors.AsType[*UnsentError](c.Close(t.Context()))
-			if stored := countSpooledValues(t, l.dir); stored != oldDeltas || unsent.Spooled > stored {
+			if stored := countSpooledValues(t, l.dir); stored != oldDeltas || unsent.Spooled != stored {
 				t.Errorf("the spool has %d values after Close = %v, want %d", stored, unsent, oldDeltas)
 			}
 		})

@@ -10,7 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 )
 
-// closingStore is the record.Store where fileops.PinsOpenFiles holds. It closes the spool file to replace or
+// closingStore is the record.Store where fileops.PinsOpenFiles holds. It closes the spool file to replace, rename or
 // truncate it. That releases the lock of the file, so the store locks a second one.
 type closingStore struct {
 	spoolFile
@@ -39,13 +39,30 @@ func (s *closingStore) Rewrite(all iter.Seq[record.Record]) (changed bool, err e
 	return true, nil
 }
 
+// Sync implements record.Store.
+func (s *closingStore) Sync() error {
+	if err := s.openAndLock(); err != nil { // Rewrite has closed the file
+		return err
+	}
+	return s.spoolFile.Sync()
+}
+
+// Mark implements record.Store.
+func (s *closingStore) Mark(m *record.Mark) error {
+	_ = s.spoolFile.Close() // a marked file gets no commits
+	return s.spoolFile.Mark(m)
+}
+
 // Clear implements record.Store.
-func (s *closingStore) Clear() (changed bool, err error) {
+func (s *closingStore) Clear() error {
 	_ = s.spoolFile.Close() // its content is about to be discarded
 	if err := s.openAndLock(); err != nil {
-		return false, err
+		return err
 	}
-	return s.spoolFile.Clear()
+	if err := errors.Join(s.truncate(), s.spoolFile.Close()); err != nil {
+		return err
+	}
+	return s.restoreName()
 }
 
 // Close implements record.Store.

@@ -62,7 +62,7 @@ func TestClosingStore_ClosesTheFileButKeepsTheLock(t *testing.T) {
 	rewrite := func() (bool, error) { return s.Rewrite(slices.Values(makeDeltas(2, 1))) }
 
 	check("fd", rewrite)
-	check("map_files", s.Clear)
+	check("map_files", func() (bool, error) { return true, s.Clear() })
 	if size := fileops.Size(filepath.Join(dir, FileName)); size != 0 {
 		t.Errorf("Clear leaves %d bytes, want none", size)
 	}

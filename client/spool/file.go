@@ -35,7 +35,7 @@ var recordsBucket = []byte("unsent-1")
 // spoolFile is the record.Store of a directory.
 type spoolFile struct {
 	dir    string
-	name   string   // of the file that openAndLock locks
+	name   string   // of the file that openAndLock locks; it changes with the mark
 	osFile *os.File // the locked file; nil before Load and after Close
 	db     *bolt.DB // owns osFile; nil unless bbolt has opened that file
 }
@@ -85,13 +85,18 @@ func (f *spoolFile) Commit(put iter.Seq[record.Record], remove [][]byte) (change
 // Rewrite implements record.Store. It locks the new file before renaming it, so that no other
 // process can take the spool in between.
 func (f *spoolFile) Rewrite(all iter.Seq[record.Record]) (changed bool, err error) {
-	fresh := &spoolFile{dir: f.dir, name: f.name}
+	// One rename must both replace the records and end their mark.
+	fresh := &spoolFile{dir: f.dir, name: FileName}
+	if f.name != FileName {
+		fresh.name = markedName
+	}
+
 	err = fileops.Guard(func() error { return fresh.writeTempFile(all) })
 	if err == nil && fileops.PinsOpenFiles {
 		err = fresh.Close() // closingStore keeps other processes out, and opens the file again
 	}
 	if err == nil {
-		err = fileops.Rename(f.path(tempName), f.path(FileName))
+		err = fileops.Rename(f.path(tempName), f.path(fresh.name))
 	}
 	if err != nil {
 		// A partial file would take the last free space of the disk. The first error is the one to report.
@@ -102,10 +107,10 @@ func (f *spoolFile) Rewrite(all iter.Seq[record.Record]) (changed bool, err erro
 
 	_ = f.Close() // the old file is obsolete, and may be corrupt
 	*f = *fresh
-	if err := fileops.SyncDir(f.dir); err != nil {
-		return true, wrapError(fmt.Errorf("%s: %w", f.dir, err))
+	if err := f.syncName(); err != nil {
+		return true, err
 	}
-	return true, nil
+	return true, f.restoreName()
 }
 
 // writeTempFile opens f as a new temporary file, writes the records to it and syncs it.
@@ -170,22 +175,37 @@ func putInChunks(db *bolt.DB, all iter.Seq[record.Record]) error {
 	return db.Update(putChunk)
 }
 
-// Clear implements record.Store. It truncates the file, because a removed file would no longer lock the
-// directory. Every release reads a file of no bytes as an empty spool.
-func (f *spoolFile) Clear() (changed bool, err error) {
-	// The last rename, even that of an earlier process, may not be durable. A power failure would
-	// then bring back the file before it.
-	if err := fileops.SyncDir(f.dir); err != nil {
-		return false, wrapError(fmt.Errorf("%s: %w", f.dir, err))
+// Sync implements record.Store.
+func (f *spoolFile) Sync() error {
+	if err := fileops.Sync(f.osFile); err != nil {
+		return wrapError(err)
+	}
+	return f.syncName()
+}
+
+// Clear implements record.Store.
+func (f *spoolFile) Clear() error {
+	if err := f.truncate(); err != nil {
+		return err
+	}
+	return f.restoreName()
+}
+
+// truncate empties the file, because a removed file would no longer lock the directory. Every release reads a
+// file of no bytes as an empty spool.
+func (f *spoolFile) truncate() error {
+	// The last rename may not be durable. A power failure would then bring back the file before it.
+	if err := f.syncName(); err != nil {
+		return err
 	}
 
 	if err := f.osFile.Truncate(0); err != nil {
-		return !isUnwritable(err), wrapError(err)
+		return wrapError(err)
 	}
 	if err := fileops.Sync(f.osFile); err != nil {
-		return true, wrapError(err)
+		return wrapError(err)
 	}
-	return true, nil
+	return nil
 }
 
 // Close implements record.Store.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"strings"
 	"time"
 
 	bolterrors "go.etcd.io/bbolt/errors"
@@ -13,7 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 )
 
-// The lock of a spool is bbolt's lock on the file at FileName, which all releases respect. This file takes that
+// The lock of a spool is bbolt's lock on its file, which all releases respect. This file takes that
 // lock without bbolt, so that it also covers an empty, corrupt or read-only file.
 
 const (
@@ -49,18 +50,31 @@ func (f *spoolFile) openAndLock() error {
 // lockFile opens the spool file with the given flags, and locks it. If it cannot open the file, f keeps its lock.
 func (f *spoolFile) lockFile(flags int) error {
 	for waited := time.Duration(0); ; waited += lockPollInterval {
-		file, err := openFile(f.path(f.name), flags, 0o600)
+		name, err := f.findName()
+		if err != nil {
+			return err
+		}
+		if strings.HasPrefix(name, markedName) {
+			flags &^= os.O_CREATE // its owner may just have renamed it
+		}
+
+		file, err := openFile(f.path(name), flags, 0o600)
 		if err != nil {
 			return err
 		}
 		_ = f.Close() // an earlier descriptor would block the lock, and nothing was written to it
 
+		// Its owner may just have renamed or replaced it.
 		isLocked, err := fileops.TryLock(file)
 		if isLocked {
-			isLocked, err = isFileAt(file, f.path(f.name)) // its owner may just have replaced it
+			name, err = f.findName()
+			isLocked = err == nil
 		}
 		if isLocked {
-			f.osFile = file
+			isLocked, err = isFileAt(file, f.path(name))
+		}
+		if isLocked {
+			f.osFile, f.name = file, name
 			return nil
 		}
 
@@ -73,6 +87,14 @@ func (f *spoolFile) lockFile(flags int) error {
 		}
 		time.Sleep(lockPollInterval)
 	}
+}
+
+// findName returns the present name of the file to lock.
+func (f *spoolFile) findName() (string, error) {
+	if f.name == lockName {
+		return lockName, nil
+	}
+	return findSpoolFile(f.dir)
 }
 
 // lockAgain regains the lock on the file that info describes. It fails if another client has replaced the file.

@@ -28,17 +28,20 @@ func (f *spoolFile) Load(add func(record.Record)) (corruption []error, err error
 	if info.Size() == 0 {
 		return nil, nil // bbolt would initialise the file, and leave a corrupt fragment on a full disk
 	}
+	if err := f.readMark(add); err != nil {
+		return nil, wrapError(err)
+	}
 
 	report := func(err error) {
-		corruption = append(corruption, fmt.Errorf("spool: %s: %w", f.path(FileName), err))
+		corruption = append(corruption, fmt.Errorf("spool: %s: %w", f.path(f.name), err))
 	}
 	err = fileops.Guard(func() (err error) {
-		f.db, err = bolt.Open(f.path(FileName), 0o600, &bolt.Options{
+		f.db, err = bolt.Open(f.path(f.name), 0o600, &bolt.Options{
 			Timeout:  lockTimeout,
 			ReadOnly: fileops.PinsOpenFiles, // on Windows, bbolt would resize the file, and wait for the lock that f holds
 			OpenFile: func(string, int, os.FileMode) (*os.File, error) { return f.osFile, nil },
 		})
-		return fileops.ExplainBoltOpen(f.path(FileName), err)
+		return fileops.ExplainBoltOpen(f.path(f.name), err)
 	})
 	switch {
 	case err == nil:
@@ -49,7 +52,7 @@ func (f *spoolFile) Load(add func(record.Record)) (corruption []error, err error
 		return nil, f.lockedError()
 	case fileops.IsSystemError(err):
 		_ = f.lockAgain(info) // for a caller that will retry; the first error is the one to report
-		return nil, wrapError(fmt.Errorf("open %s: %w", f.path(FileName), err))
+		return nil, wrapError(fmt.Errorf("open %s: %w", f.path(f.name), err))
 	default:
 		report(err)
 		if err := f.lockAgain(info); err != nil { // bbolt has closed the file
@@ -74,7 +77,7 @@ func (f *spoolFile) preserveCorruptFile() error {
 	if err := os.Remove(f.path(DamagedName)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return os.Link(f.path(FileName), f.path(DamagedName))
+	return os.Link(f.path(f.name), f.path(DamagedName))
 }
 
 // readRecords passes all valid records to add. It reports and skips corrupt records, and stops at the

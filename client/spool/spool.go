@@ -19,7 +19,8 @@
 // the spool then cannot be opened.
 //
 // A full or read-only disk stops neither recording nor delivery. The client then keeps new values
-// in memory only, and uses the spool again when it can.
+// in memory only, and uses the spool again when it can. Spooled values stay in the file until the
+// cluster has them. They leave a full disk, and wait on a read-only one.
 //
 // Package client decides when records are written, and limits their size and age. See DESIGN.md.
 package spool

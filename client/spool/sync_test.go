@@ -46,11 +46,11 @@ func TestClear_SyncsTheNameAndThenTheTruncation(t *testing.T) {
 			}
 			return nil
 		})
-		changed, err := f.Clear()
+		err := f.Clear()
 		stop()
 
-		if !errors.Is(err, testenv.ErrSync) || changed == failsDirectory {
-			t.Errorf("Clear = %v, %v, want %v and the error of the sync", changed, err, !failsDirectory)
+		if !errors.Is(err, testenv.ErrSync) {
+			t.Errorf("Clear = %v, want the error of the sync", err)
 		}
 	}
 }

@@ -50,8 +50,8 @@ func TestClear_FreesTheSpaceAndKeepsTheLock(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if changed, err := f.Clear(); !changed || err != nil || fileops.Size(f.path(FileName)) != 0 {
-		t.Errorf("Clear = %v, %v, and leaves %d bytes; want true, nil and none", changed, err, fileops.Size(f.path(FileName)))
+	if err := f.Clear(); err != nil || fileops.Size(f.path(FileName)) != 0 {
+		t.Errorf("Clear = %v, and leaves %d bytes; want nil and none", err, fileops.Size(f.path(FileName)))
 	}
 	checkLocked(t, dir)
 
@@ -76,7 +76,7 @@ func TestLoad_LocksAndKeepsAFileThatBoltCannotUse(t *testing.T) {
 			t.Errorf("Load of %q = %v, %v, and leaves %d bytes", content, found.Corruption, err, size)
 		}
 		checkLocked(t, f.dir)
-		if _, err := f.Clear(); err != nil {
+		if err := f.Clear(); err != nil {
 			t.Errorf("Clear of %q = %v", content, err)
 		}
 		f.Close()

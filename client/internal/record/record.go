@@ -33,6 +33,7 @@ const (
 
 	deltaKind = 'd'
 	batchKind = 'b'
+	markKind  = 'm'
 )
 
 // ErrDamaged is wrapped by every error of Decode.
@@ -40,7 +41,7 @@ var ErrDamaged = errors.New("record: damaged")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Record is a Delta or a Batch.
+// Record is a Delta, a Batch or a Mark.
 type Record interface {
 	// Key returns the record's key. Batches sort before deltas. Deltas, and the batches of one
 	// producer, sort by age.
@@ -62,8 +63,8 @@ type Entry struct {
 	Precision int
 }
 
-// Delta is a sketch that is not yet in a batch. It has never been sent, so it can be sent under any
-// producer ID and sequence number.
+// Delta is a sketch that is not yet in a batch. Unless a Mark says otherwise, it has never been sent, so it can be
+// sent under any producer ID and sequence number.
 type Delta struct {
 	ID      uint64 // key in the spool, assigned in increasing order
 	Created int64  // creation time, in Unix seconds
@@ -85,6 +86,19 @@ type Batch struct {
 	Void bool
 
 	Entries []Entry
+}
+
+// Mark records the progress through the deltas of a file that cannot be written. Those with an ID below FirstDelta
+// are finished. The next DeltaCount IDs form Batch, which may have been sent.
+type Mark struct {
+	Batch Batch // without entries
+
+	FirstDelta, DeltaCount uint64
+	ShiftSeconds           int64 // was added to their times, to correct a wrong clock
+
+	// The settings of the cluster, for which the deltas were encoded.
+	Precision int
+	BaseWidth window.Width
 }
 
 // Key returns the key of a delta:
@@ -131,12 +145,17 @@ func (x *Batch) Key() []byte {
 //	u32 LE CRC-32C of key and preceding bytes
 func (x *Batch) AppendValue(b []byte) []byte {
 	from := len(b)
+	v := formatVersionFor(x.Entries...)
+	b = x.appendFields(append(b, v), v)
+	return appendChecksum(b, from, x.Key())
+}
+
+func (x *Batch) appendFields(b []byte, v byte) []byte {
 	flags := byte(0)
 	if x.Void {
 		flags = 1
 	}
-	v := formatVersionFor(x.Entries...)
-	b = append(b, v, flags)
+	b = append(b, flags)
 	b = binary.AppendVarint(b, x.Created)
 	b = binary.AppendVarint(b, x.SeenMs)
 	b = binread.AppendBytes(b, x.ClusterID)
@@ -144,7 +163,29 @@ func (x *Batch) AppendValue(b []byte) []byte {
 	for i := range x.Entries {
 		b = x.Entries[i].appendEncoded(b, v)
 	}
-	return appendChecksum(b, from, x.Key())
+	return b
+}
+
+// Key returns the key of a mark, the single byte 'm'.
+func (*Mark) Key() []byte { return []byte{markKind} }
+
+// AppendValue appends the value of a mark, which is short enough for a file name:
+//
+//	u8 version | uvarint first delta | uvarint deltas | zigzag shift | u8 precision | uvarint base width |
+//	uvarint length, producer | uvarint seq | the fields of a batch from its flags on, with no entries |
+//	u32 LE CRC-32C of key and preceding bytes
+func (m *Mark) AppendValue(b []byte) []byte {
+	from := len(b)
+	b = append(b, version1)
+	b = binary.AppendUvarint(b, m.FirstDelta)
+	b = binary.AppendUvarint(b, m.DeltaCount)
+	b = binary.AppendVarint(b, m.ShiftSeconds)
+	b = append(b, byte(m.Precision))
+	b = binary.AppendUvarint(b, uint64(m.BaseWidth))
+	b = binread.AppendBytes(b, m.Batch.Producer[:])
+	b = binary.AppendUvarint(b, m.Batch.Seq)
+	b = m.Batch.appendFields(b, version1)
+	return appendChecksum(b, from, m.Key())
 }
 
 func formatVersionFor(entries ...Entry) byte {
@@ -173,7 +214,7 @@ func checksum(key, body []byte) uint32 {
 	return crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, body)
 }
 
-// Decode decodes and validates a record. It returns a *Delta or *Batch that shares no memory with
+// Decode decodes and validates a record. It returns a *Delta, *Batch or *Mark that shares no memory with
 // the arguments, or an error that wraps ErrDamaged.
 func Decode(key, value []byte) (Record, error) {
 	if len(value) > MaxBytes {
@@ -197,6 +238,8 @@ func Decode(key, value []byte) (Record, error) {
 		x := &Batch{Producer: [16]byte(key[1:17]), Seq: binary.BigEndian.Uint64(key[17:])}
 		r.readBatch(x)
 		out = x
+	case len(key) == 1 && key[0] == markKind:
+		out = r.readMark()
 	default:
 		return nil, fmt.Errorf("%w: invalid spool record key %x", ErrDamaged, key)
 	}
@@ -229,6 +272,22 @@ func (r *recordReader) readBatch(x *Batch) {
 		x.Entries = append(x.Entries, r.readEntry())
 		n--
 	}
+}
+
+func (r *recordReader) readMark() *Mark {
+	m := &Mark{FirstDelta: r.Uvarint("first delta"), DeltaCount: r.Uvarint("deltas"), ShiftSeconds: r.Varint("shift")}
+	m.Precision = int(r.Byte("precision"))
+	width := r.Uvarint("base width")
+	producerBytes := copy(m.Batch.Producer[:], r.Bytes("producer", len(m.Batch.Producer)))
+	m.Batch.Seq = r.Uvarint("seq")
+	r.readBatch(&m.Batch)
+
+	hasValidSettings := m.Precision >= sketch.MinPrecision && m.Precision <= sketch.MaxPrecision && width > 0 && width <= math.MaxInt32
+	if !hasValidSettings || producerBytes != len(m.Batch.Producer) || m.DeltaCount > MaxEntries || len(m.Batch.Entries) > 0 {
+		r.Fail("invalid mark: %d deltas, precision %d, base width %d s", m.DeltaCount, m.Precision, width)
+	}
+	m.BaseWidth = window.Width(width)
+	return m
 }
 
 func (r *recordReader) readEntry() Entry {

@@ -144,7 +144,7 @@ func TestDecode_KeepsUnreadableBins(t *testing.T) {
 // FuzzDecode looks for input that panics, allocates without bound, or does not re-encode to the
 // same bytes. It appends a valid checksum, since almost no input would pass that check otherwise.
 func FuzzDecode(f *testing.F) {
-	for _, r := range samples() {
+	for _, r := range append(samples(), &Mark{Batch: Batch{Seq: 1}, Precision: 7, BaseWidth: 10}) {
 		v := r.AppendValue(nil)
 		f.Add(r.Key(), v[:len(v)-4])
 	}
@@ -170,4 +170,32 @@ func FuzzDecode(f *testing.F) {
 			t.Fatal("decoded without a checksum")
 		}
 	})
+}
+
+func TestMark_Layout(t *testing.T) {
+	m := &Mark{
+		Batch:      Batch{Producer: [16]byte{0xaa, 15: 0xbb}, Seq: 3, SeenMs: 2, ClusterID: "c", Created: 1, Void: true},
+		FirstDelta: 300, DeltaCount: 4, ShiftSeconds: -10, Precision: 7, BaseWidth: 10,
+	}
+	const want = "01" + "ac02" + "04" + "13" + "07" + "0a" + "10aa0000000000000000000000000000bb" + "03" + "01" + "02" + "04" + "0163" + "00" + "8a9ed60f"
+	value := m.AppendValue(nil)
+	if got := hex.EncodeToString(value); got != want {
+		t.Errorf("AppendValue = %s, want %s", got, want)
+	}
+	if got, err := Decode(m.Key(), value); err != nil || !reflect.DeepEqual(got, m) {
+		t.Errorf("Decode = %+v, %v, want %+v", got, err, m)
+	}
+
+	for _, damage := range []func(*Mark){
+		func(m *Mark) { m.Precision = 9 },
+		func(m *Mark) { m.BaseWidth = 0 },
+		func(m *Mark) { m.DeltaCount = MaxEntries + 1 },
+		func(m *Mark) { m.Batch.Seq = 0 },
+	} {
+		bad := *m
+		damage(&bad)
+		if _, err := Decode(bad.Key(), bad.AppendValue(nil)); !errors.Is(err, ErrDamaged) {
+			t.Errorf("Decode of %+v = %v, want ErrDamaged", bad, err)
+		}
+	}
 }

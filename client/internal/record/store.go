@@ -8,22 +8,29 @@ import (
 
 // Store stores records durably. Its methods must not be called concurrently.
 //
-// Each method that writes reports whether it may have changed the stored records. If it fails
+// Commit and Rewrite report whether they may have changed the stored records. If one fails
 // and has not, a restart finds the same records as before the call.
 type Store interface {
-	// Load locks the store and passes its records to add. It returns one error for each unreadable
-	// part. If it fails with ErrUnwritable, it may be called again.
+	// Load locks the store and passes its records to add, beginning with its Mark if it has one. It returns one error
+	// for each unreadable part. If it fails with ErrUnwritable, it may be called again.
 	Load(add func(Record)) (corruption []error, err error)
 
 	// Commit atomically writes and removes records, and returns once the change is durable. It may
 	// only follow a successful Rewrite or Commit.
 	Commit(put iter.Seq[Record], remove [][]byte) (changed bool, err error)
 
-	// Rewrite atomically replaces all records, by writing a new file.
+	// Rewrite atomically replaces all records and removes the Mark, by writing a new file.
 	Rewrite(all iter.Seq[Record]) (changed bool, err error)
 
+	// Sync makes the loaded records durable. Their writer may have been killed before it could do so.
+	Sync() error
+
+	// Mark atomically and durably sets the store's only Mark. It needs no free space. After an error, a restart finds
+	// either m or the previous one.
+	Mark(m *Mark) error
+
 	// Clear durably removes all records and frees their space. It needs no free space, and keeps the lock.
-	Clear() (changed bool, err error)
+	Clear() error
 
 	// Close closes the store and releases its lock.
 	Close() error

@@ -1,0 +1,223 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
+)
+
+// failoverGateway forwards to the clusters eu and us, as a gateway does.
+type failoverGateway struct {
+	dmtv1connect.UnimplementedTrackerHandler
+	eu, us *fakeCluster
+
+	mu         sync.Mutex // guards the fields below
+	writeTo    *fakeCluster
+	statusOf   *fakeCluster // if not nil, another gateway serves the status requests
+	isEUDown   bool
+	retryCount int // of requests for eu while it is down
+}
+
+// newFailoverFixture returns a fixture whose addresses lead to a gateway. That writes to eu, the fixture's cluster.
+func newFailoverFixture(t *testing.T) (*spoolFixture, *failoverGateway) {
+	l := newSpoolFixture(t)
+	g := &failoverGateway{eu: l.f, us: newFakeCluster(), writeTo: l.f}
+	g.us.id = "us"
+	for _, host := range []string{"a:1", "b:1", "c:1"} {
+		l.w.serve(host, g)
+	}
+	return l, g
+}
+
+func (g *failoverGateway) set(writeTo *fakeCluster, isEUDown bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.writeTo, g.isEUDown = writeTo, isEUDown
+}
+
+func (g *failoverGateway) Status(ctx context.Context, r *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.statusOf != nil {
+		return g.statusOf.Status(ctx, r)
+	}
+	return g.writeTo.Status(ctx, r)
+}
+
+func (g *failoverGateway) Ingest(ctx context.Context, r *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+
+	if g.writeTo == g.eu && g.isEUDown {
+		return nil, api.Error(connect.CodeUnavailable, api.Detail(api.ReasonClusterUnavailable, api.FieldConnection, "eu"), "refused")
+	}
+	if api.RequestHeader(ctx).Get(api.InDoubtHeader) != "" && r.GetBatches()[0].GetClusterId() == g.eu.id {
+		if !g.isEUDown {
+			return g.eu.Ingest(ctx, r)
+		}
+		g.retryCount++
+	}
+	return g.writeTo.Ingest(ctx, r)
+}
+
+func (g *failoverGateway) checkCounts(t *testing.T, metric string, inEU, inUS uint64) {
+	t.Helper()
+	if eu, us := g.eu.valueCount(metric), g.us.valueCount(metric); eu != inEU || us != inUS {
+		t.Errorf("eu has %d values of %s and us %d, want %d and %d", eu, metric, us, inEU, inUS)
+	}
+}
+
+// failOver sends one batch of "doubtful" values to eu without a response, and a value of "unsent" after eu has
+// failed. It then makes the gateway write to us.
+func failOver(t *testing.T, l *spoolFixture, g *failoverGateway, rec *Recorder, doubtfulValues int) {
+	t.Helper()
+	rec.AddInt("first", 1)
+	flush(t, rec)
+
+	l.w.setFaults(func(string, string) fault { return lostResponse })
+	list := newDeltaList(&rec.sourceState)
+	for i := range doubtfulValues {
+		var s sketch.Sketch
+		s.AddInt(1)
+		list.addSketch("doubtful", rec.node, 10*int64(i), &s)
+	}
+	rec.sender.enqueue(list)
+	time.Sleep(time.Minute)
+
+	g.set(g.eu, true)
+	l.w.setFaults(nil)
+	rec.AddInt("unsent", 1)
+	time.Sleep(time.Minute)
+
+	g.set(g.us, true)
+	time.Sleep(time.Minute)
+}
+
+func TestSetAside_BatchWaitsForItsClusterAndHoldsUpNothing(t *testing.T) {
+	t.Parallel()
+	for _, isRestarted := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			l, g := newFailoverFixture(t)
+			g.eu.precision = 5 // the values that move were encoded for eu
+			o := Options{Logger: quietLogger, MaxInFlight: 2, MaxPendingBytes: 10 * deltaOverheadBytes}
+			c := l.start(t, o)
+			rec := c.Recorder("n1", RecorderOptions{})
+			failOver(t, l, g, rec, 7)
+			g.checkCounts(t, "unsent", 0, 1)
+
+			if isRestarted {
+				err := c.Close(t.Context())
+				if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Values != 7 || unsent.Spooled != 7 {
+					t.Errorf("Close = %v, want 7 values in the spool", err)
+				}
+				c = l.start(t, o)
+				rec = c.Recorder("n1", RecorderOptions{})
+				time.Sleep(time.Minute)
+			}
+
+			for i := range 5 { // together with the batch, they exceed the memory limit
+				rec.AddInt(fmt.Sprint("new", i), 1)
+			}
+			if err := rec.Flush(t.Context()); err != nil && !errors.As(err, new(*UnsentError)) {
+				t.Errorf("Flush = %v, want no loss", err)
+			}
+			g.checkCounts(t, "new0", 0, 1)
+
+			time.Sleep(time.Hour)
+			if g.retryCount > 3*60 {
+				t.Errorf("%d attempts in an hour, want a back-off", g.retryCount)
+			}
+
+			g.set(g.us, false)
+			time.Sleep(setAsideRetryMax + time.Minute)
+			if pending := c.Stats().PendingBytes; pending != 0 {
+				t.Errorf("%d bytes are pending after eu has returned, want 0", pending)
+			}
+			mustClose(t, c)
+			g.checkCounts(t, "doubtful", 7, 0)
+			checkSpoolEmpty(t, l.dir)
+		})
+	}
+}
+
+func TestSetAside_CloseTriesOnceMore(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		c := l.start(t, Options{Logger: quietLogger})
+		failOver(t, l, g, c.Recorder("n1", RecorderOptions{}), 1)
+		time.Sleep(time.Hour)
+
+		g.set(g.us, false)
+		mustClose(t, c)
+	})
+}
+
+func TestSetAside_BatchIsGivenUpAfterAWeekOfTheClusters(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		c := (&spoolFixture{f: l.f, w: l.w}).start(t, Options{Logger: quietLogger})
+		defer clienthook.Of(c).Kill()
+		rec := c.Recorder("n1", RecorderOptions{})
+		failOver(t, l, g, rec, 2)
+
+		for _, days := range []int{6, 8} {
+			wantDropped := map[int]uint64{6: 0, 8: 2}[days]
+			g.us.mu.Lock()
+			g.us.clockLag = -time.Duration(days) * 24 * time.Hour
+			g.us.mu.Unlock()
+			rec.AddInt("new", 1)
+			time.Sleep(time.Minute)
+
+			if dropped := c.Stats().Dropped; dropped != wantDropped {
+				t.Errorf("%d values are dropped after %d days, want %d", dropped, days, wantDropped)
+			}
+		}
+		checkLosses(t, g.us, map[string]uint64{"doubtful n1 age?": 2})
+	})
+}
+
+// Behind a load balancer, the status may always come from a gateway that writes to another cluster.
+func TestSetAside_BatchStopsAlternatingBetweenGateways(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		g.statusOf, g.writeTo = g.eu, g.us
+		c := l.start(t, Options{Logger: quietLogger})
+		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+		time.Sleep(5 * time.Minute)
+
+		mustClose(t, c)
+		g.checkCounts(t, "m", 1, 0)
+	})
+}
+
+// No attempt has reached eu, so the next process need not wait for it.
+func TestClose_SpoolsABatchWithoutDoubtAsDeltas(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		g.set(g.eu, true)
+		c := l.start(t, Options{Logger: quietLogger})
+		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+		time.Sleep(time.Minute)
+		closeNow(t, c)
+
+		g.set(g.us, true)
+		mustClose(t, l.start(t, Options{}))
+		g.checkCounts(t, "m", 0, 1)
+	})
+}
