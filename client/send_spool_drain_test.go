@@ -306,3 +306,31 @@ func TestDrain_RepeatsABatchWithCorrectedTimes(t *testing.T) {
 		})
 	}
 }
+
+// Close ends while a batch of spooled deltas waits for its commit, which then fails.
+func TestClose_KeepsTheDeltasOfAnUncommittedBatchInAStaleFile(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.start(t, Options{Logger: quietLogger, FlushEvery: time.Hour})
+		rec := c.Recorder("n1", RecorderOptions{})
+		rec.AddInt("first", 1)
+		flush(t, c)
+		enqueueValue(rec, "old", 0)
+		synctest.Wait()
+
+		disk := replaceDisk(c, false)
+		disk.allowsRenames = true
+		disk.set(c, true)
+		s := c.sender
+		s.mu.Lock()
+		s.cancel()
+		rec.moveDeltasToSendQueue()
+		s.queue.batchesToResend = append(s.queue.batchesToResend, s.nextBatch())
+		s.mu.Unlock()
+		closeNow(t, c)
+
+		mustClose(t, l.start(t, Options{}))
+		l.checkBacklogCountsOnce(t, 1)
+	})
+}
