@@ -77,8 +77,7 @@ var errWithdrawn = errors.New("withdrawn")
 type retryPolicy struct {
 	// isForeground marks a query or command, whose caller is waiting. Such a call has a short back-off.
 	isForeground             bool
-	retryPermanentRejections bool  // keep retrying even if the cluster rejects the request permanently
-	maybeApplied             *bool // if not nil, set when a failed attempt may have taken effect
+	retryPermanentRejections bool // keep retrying even if the cluster rejects the request permanently
 
 	batchBytes int64      // if not 0, the call uploads a batch of this size, and waits for the uploadWindow
 	clock      *waitClock // stands still during the call's long attempts
@@ -236,7 +235,6 @@ func (r *retrier) stallLimit() time.Duration {
 func (r *retrier) handleFailure(ctx, turn context.Context, m *member, err error, decision retryDecision) retryStep {
 	if turn.Err() != nil && decision.kind == failureRetryable {
 		// The client itself may have aborted the attempt, so its error says nothing about the cluster.
-		r.policy.recordMaybeApplied(decision)
 		return retryAtOnce
 	}
 
@@ -262,7 +260,6 @@ func (r *retrier) handleFailure(ctx, turn context.Context, m *member, err error,
 		if time.Since(r.lastAttemptAt) > r.conn.stallLimit {
 			r.conn.markFailed(m)
 		}
-		r.policy.recordMaybeApplied(decision)
 		return retryAtOnce
 	}
 	if r.shouldStop(err, decision) {
@@ -290,7 +287,6 @@ func (r *retrier) shouldStop(err error, decision retryDecision) bool {
 
 // recordFailure counts and reports a failed attempt that will be retried.
 func (r *retrier) recordFailure(err error, decision retryDecision) {
-	r.policy.recordMaybeApplied(decision)
 	r.conn.recordFailure(err, r.policy)
 	if decision.kind == failureDenied {
 		r.authErrorCount++
@@ -360,13 +356,6 @@ func isMemberSpecificError(err error) bool {
 	}
 	d, _ := api.FromError(err)
 	return d.GetReason() == api.ReasonMemberTooOld
-}
-
-// recordMaybeApplied sets *p.maybeApplied if the failed attempt may have taken effect.
-func (p retryPolicy) recordMaybeApplied(decision retryDecision) {
-	if p.maybeApplied != nil && decision.kind == failureRetryable {
-		*p.maybeApplied = true
-	}
 }
 
 // backOff sleeps between two attempts. The sleep grows with the number of attempts, and lasts at

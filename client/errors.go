@@ -97,7 +97,7 @@ func (e *RefusedError) Error() string {
 }
 
 // UnsentError describes the values that were still unacknowledged when Flush or Close ran out of
-// time. After Flush, the client keeps sending them. After Client.Close, they remain in the spool if
+// time, or that wait for a former cluster. After Flush, the client keeps sending them. After Client.Close, they remain in the spool if
 // there is one, and are otherwise abandoned. The cluster may have ingested some of them.
 type UnsentError struct {
 	Values  uint64 // number of unacknowledged values

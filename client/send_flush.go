@@ -247,14 +247,14 @@ func (s *sender) flushAll(ctx context.Context) error {
 	sources := s.listSources()
 	s.mu.Unlock()
 
-	unsent := s.sendAndWait(ctx, sources)
+	unsent := s.flushSources(ctx, sources)
 	return joinUnsent(unsent, s.takeAllUnreportedLosses(sources))
 }
 
 // flush sends the values of a recorder or tracker, waits until they are acknowledged or lost, and
 // returns the losses since the last flush.
 func (src *sourceState) flush(ctx context.Context) error {
-	unsent := src.sender.sendAndWait(ctx, []*sourceState{src})
+	unsent := src.sender.flushSources(ctx, []*sourceState{src})
 	return joinUnsent(unsent, src.takeUnreportedLosses())
 }
 

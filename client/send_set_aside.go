@@ -2,7 +2,9 @@ package client
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -22,6 +24,7 @@ type setAsideState struct {
 	since, retryAt time.Time
 	cause          error // the latest rejection
 	memoryBytes    int64
+	flushed        map[*sourceState]bool // the sources to which a flush has reported the batch
 }
 
 // setAside queues b, which cause has rejected for its cluster ID, for a later attempt.
@@ -32,7 +35,7 @@ func (s *sender) setAside(b *batch, cause error) {
 	now := time.Now()
 	state := s.queue.setAsideBatches[b]
 	if state == nil {
-		state = &setAsideState{since: now}
+		state = &setAsideState{since: now, flushed: make(map[*sourceState]bool)}
 		s.queue.setAsideBatches[b] = state
 		for _, d := range b.deltas {
 			state.memoryBytes += d.memoryBytes()
@@ -74,6 +77,48 @@ func (s *sender) retrySetAsideBatches() {
 	for _, state := range s.queue.setAsideBatches {
 		state.retryAt = time.Time{}
 	}
+}
+
+// flushSources is sendAndWait, but also reports the values that it has not waited for.
+func (s *sender) flushSources(ctx context.Context, sources []*sourceState) *UnsentError {
+	if unsent := s.sendAndWait(ctx, sources); unsent != nil {
+		return unsent
+	}
+	return s.takeSetAsideError(sources)
+}
+
+// takeSetAsideError describes the values of the given sources that were set aside since their last flush. It returns
+// nil if there are none.
+func (s *sender) takeSetAsideError(sources []*sourceState) *UnsentError {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	var unsent UnsentError
+	for b, state := range s.queue.setAsideBatches {
+		isIncluded := make(map[*sourceState]bool)
+		var values uint64
+		for _, d := range b.deltas {
+			a := d.sourceState
+			if _, ok := isIncluded[a]; !ok {
+				isIncluded[a] = !state.flushed[a] && slices.Contains(sources, a)
+				state.flushed[a] = state.flushed[a] || isIncluded[a]
+			}
+			if isIncluded[a] {
+				values += d.valueCount
+			}
+		}
+
+		if values > 0 {
+			unsent.Values += values
+			unsent.Batches++
+			unsent.Err = state.err()
+		}
+	}
+
+	if unsent.Values == 0 {
+		return nil
+	}
+	return &unsent
 }
 
 // remainingSetAsideError returns an error without numbers if any batch is still set aside, and otherwise nil.

@@ -221,3 +221,21 @@ func TestClose_SpoolsABatchWithoutDoubtAsDeltas(t *testing.T) {
 		g.checkCounts(t, "m", 0, 1)
 	})
 }
+
+func TestSetAside_NextFlushReportsTheValues(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		c := l.start(t, Options{Logger: quietLogger})
+		defer clienthook.Of(c).Kill()
+		rec := c.Recorder("n1", RecorderOptions{})
+		failOver(t, l, g, rec, 3)
+
+		flush(t, c.Recorder("other", RecorderOptions{}))
+		err := rec.Flush(t.Context())
+		if unsent, _ := errors.AsType[*UnsentError](err); unsent == nil || unsent.Values != 3 || unsent.Batches != 1 {
+			t.Errorf("Flush = %v, want 3 values in 1 batch", err)
+		}
+		flush(t, rec)
+	})
+}

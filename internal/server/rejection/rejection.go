@@ -201,7 +201,7 @@ func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.Reject
 			p.Table.add(s.Example.Metric.Name(), s, nil)
 		}
 		return
-	} else if rejected.Reason == api.ReasonConflict || rejected.Reason == api.ReasonTooOldToDeduplicate {
+	} else if rejected.Reason == api.ReasonConflict || rejected.Reason == api.ReasonTooOldToDeduplicate || rejected.Reason == api.ReasonClusterID {
 		// Most such batches are already counted, or are sent again under a new producer.
 		s.Reason.Effect = outcome.Suspect
 	}
