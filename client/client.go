@@ -66,6 +66,9 @@ type Options struct {
 	// minutes, an hour and a day. This loses no values, but moves them to the start of the wider
 	// bucket, and is reported to OnCoarsen. If that is not enough, the oldest sketches are dropped
 	// and reported to OnDrop. Both steps appear in Stats and in the log.
+	//
+	// The sketches in a spool that cannot be written, and batches that wait for a gateway's former
+	// cluster, do not count towards the limit.
 	MaxPendingBytes int64
 
 	// MaxMetrics bounds the number of distinct metrics (name and labels) that the client's
@@ -93,8 +96,8 @@ type Options struct {
 	// SpoolAge is how long a sketch may wait in the spool before it is dropped and reported. A
 	// negative value disables expiry.
 	//
-	// By default, only batches that were sent but never acknowledged expire. They do so after 7
-	// days, when the cluster can no longer deduplicate them.
+	// By default, only batches that wait for a gateway's former cluster expire, after 7 days. The
+	// cluster itself rejects a batch that it can no longer deduplicate.
 	SpoolAge time.Duration
 
 	// Logger receives messages for operators, such as lost values and the reason. The default is
@@ -272,10 +275,8 @@ func (c *Client) Flush(ctx context.Context) error {
 // ingested by the cluster or on disk in the spool. Without Sync, values become durable shortly
 // after their bucket ends. It returns ErrNoSpool if the client has no spool.
 //
-// There are two exceptions. Values that are dropped at Options.MaxPendingBytes do not make Sync fail;
-// Flush and OnDrop report them. And if the disk fills later, the client empties the spool once the
-// cluster acknowledges a batch. It then sends all of the spool's values from memory, without waiting
-// for a flush. A crash during that drain loses the rest.
+// Values that are dropped at Options.MaxPendingBytes do not make Sync fail; Flush and OnDrop report
+// them.
 func (c *Client) Sync(ctx context.Context) error {
 	return c.sender.syncSpool(ctx)
 }
