@@ -88,7 +88,7 @@ func (f *fakeCluster) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.Stat
 		Version: release.Current,
 	}
 	if f.agreesOnTime {
-		res.AgreedClock = res.Clock
+		res.WallClock, res.ClockAgreed = res.Clock, new(true)
 	}
 	return res, nil
 }

@@ -259,7 +259,7 @@ func (s *sender) fetchClusterInfo() {
 
 // requestWriteStatus makes one attempt to get the status of the cluster that receives the writes.
 func (s *sender) requestWriteStatus(ctx context.Context, m *member) (*dmtv1.StatusResponse, error) {
-	sentAt := time.Now()
+	sent := s.readClocks()
 	res, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactWrites)})
 	if err == nil {
 		err = writeClusterError(res)
@@ -271,7 +271,7 @@ func (s *sender) requestWriteStatus(ctx context.Context, m *member) (*dmtv1.Stat
 		return nil, api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonNoLeader}, "the cluster has not formed yet")
 	}
 
-	if err := s.observeStatus(sentAt, res); err != nil {
+	if err := s.observeStatus(sent, res); err != nil {
 		return nil, err
 	}
 	return res, nil

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -9,14 +10,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
 	// skewWarningInterval is the minimum time between two warnings of a wrong clock.
 	skewWarningInterval = time.Hour
 
-	// maxIdleClockLag bounds the lag of the log clock in a status. An idle leader advances it every few
-	// seconds. With a larger bound, a program that sends only once must be further ahead to be reported.
+	// maxIdleClockLag bounds the lag of the log clock, which is all that the status of 0.10.2 has. An idle leader
+	// advances it every few seconds.
 	maxIdleClockLag = 10 * time.Second
 
 	// agreementGrace is how long a client with a doubtful clock waits for the third voter after an outage. A longer
@@ -36,14 +38,14 @@ const (
 type nodeClock struct {
 	offset   time.Duration // whole buckets to add to the wall clock
 	isKnown  bool          // offset is valid
-	wasKnown bool          // offset has been valid, and has followed the monotonic clock since
+	wasKnown bool          // offset has been valid
 	fittedAt time.Time     // last time at which offset matched the cluster's clock
 
 	wasAgreed   bool      // the cluster has had an agreed clock
 	needsStatus bool      // the clock has been set, so a status must precede the next batch
 	graceEndsAt time.Time // see agreementGrace
 
-	ahead    time.Duration // the error of the wall clock at the last response; 0 if it was tolerable
+	ahead    time.Duration // the error of the wall clock at the last response, plus any steps back since
 	warnedAt time.Time
 
 	steps stepDetector
@@ -68,29 +70,41 @@ func (c clockSample) measureSkew(now time.Time) time.Duration {
 	return 0
 }
 
-// observeClock compares the clocks, and dates the waiting values if that settles the offset. The caller holds sender.mu.
-func (s *sender) observeClock(sample clockSample) {
+// observeClock compares the clocks, and dates the waiting values if that settles the offset. The sample is from a
+// request that began at the reading sent, and its maxAge excludes the time since. observeClock reports whether it could
+// use the sample. The caller holds sender.mu.
+func (s *sender) observeClock(sent clockReading, sample clockSample) bool {
 	c := &s.nodeClock
 	c.wasAgreed = c.wasAgreed || sample.isAgreed
-	if s.hasUnhandledStep() {
-		return
+
+	// A response can have waited for any time in a frozen process.
+	received := s.readClocks()
+	if received.stepSince(sent) != 0 || received.stepSince(c.steps.last) != 0 {
+		return false
 	}
 
-	now := s.now()
+	now := received.wall.Round(0)
+	sample.maxAge += max(0, now.Sub(sent.wall))
 	c.ahead = sample.measureSkew(now)
 	residual := sample.measureSkew(now.Add(c.offset))
 
 	// A clock that nobody sets can lose time, as in a paused virtual machine, but it cannot gain much.
 	hasClusterLostTime := c.isKnown && residual > time.Since(c.fittedAt)/driftDivisor+2*api.MaxClockSkew
 
+	// A slow response can fit both times, and then changes nothing.
+	isVague := c.isKnown && residual == 0 && sample.maxAge > api.MaxClockSkew
+
 	switch {
-	case c.ahead == 0 && (!c.isKnown || sample.maxAge <= api.MaxClockSkew):
+	case c.ahead == 0 && !isVague:
+		if c.offset != 0 {
+			s.shiftDeltas(corrected, -c.offset, dated)
+		}
 		c.offset = 0
-	case residual == 0 && c.wasKnown:
+	case residual == 0 && c.wasAgreed:
 	case sample.isAgreed && !hasClusterLostTime:
 		c.offset = roundToBuckets(c.offset - residual)
 	default:
-		return // nobody knows which clock is right
+		return true // nobody knows which clock is right
 	}
 
 	c.fittedAt = time.Now()
@@ -98,6 +112,7 @@ func (s *sender) observeClock(sample clockSample) {
 		c.isKnown, c.wasKnown = true, true
 		s.dateWaitingDeltas()
 	}
+	return true
 }
 
 func roundToBuckets(d time.Duration) time.Duration { return d.Round(bucketSeconds * time.Second) }
@@ -118,18 +133,22 @@ func (s *sender) compareClocksEarly() {
 
 // observeStatus takes the measurement that precedes the first write. It returns a temporary error if the values
 // should wait for a better one.
-func (s *sender) observeStatus(sentAt time.Time, res *dmtv1.StatusResponse) error {
+func (s *sender) observeStatus(sent clockReading, res *dmtv1.StatusResponse) error {
 	s.handleClockStep()
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c := &s.nodeClock
-	hasLeader := res.GetLeaderId() != "" // otherwise the log clock stands still
-	switch {
-	case res.GetAgreedClock() != nil:
-		s.observeClock(clockSample{clock: res.GetAgreedClock().AsTime(), maxAge: time.Since(sentAt), isAgreed: true})
-	case hasLeader:
-		s.observeClock(clockSample{clock: res.GetClock().AsTime(), maxAge: time.Since(sentAt) + maxIdleClockLag})
+	hasLeader := res.GetLeaderId() != ""
+	sample := clockSample{clock: res.GetWallClock().AsTime(), isAgreed: res.GetClockAgreed()}
+	if res.GetWallClock() == nil {
+		sample = clockSample{clock: res.GetClock().AsTime(), maxAge: maxIdleClockLag}
+	}
+
+	// Without a leader, the log clock stands still.
+	hasSample := hasLeader || res.GetWallClock() != nil
+	if hasSample && !s.observeClock(sent, sample) {
+		return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonTimeout}, "the local clock has jumped during the request")
 	}
 
 	// After an outage, two voters elect a leader before the third has started.
@@ -152,18 +171,19 @@ func (s *sender) observeStatus(sentAt time.Time, res *dmtv1.StatusResponse) erro
 }
 
 // observeIngest takes a measurement, and logs a wrong clock.
-func (s *sender) observeIngest(sentAt time.Time, res *dmtv1.IngestResponse) {
+func (s *sender) observeIngest(sent clockReading, res *dmtv1.IngestResponse) {
 	if res.GetClockUnsettled() {
 		return
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.observeClock(clockSample{clock: time.UnixMilli(res.GetClockMs()), maxAge: time.Since(sentAt), isAgreed: res.GetClockAgreed()})
+	clock := time.UnixMilli(cmp.Or(res.GetWallClockMs(), res.GetClockMs()))
+	isUsed := s.observeClock(sent, clockSample{clock: clock, isAgreed: res.GetClockAgreed()})
 
 	c := &s.nodeClock
-	if c.ahead != 0 && sentAt.Sub(c.warnedAt) > skewWarningInterval {
-		c.warnedAt = sentAt
+	if isUsed && c.ahead != 0 && time.Since(c.warnedAt) > skewWarningInterval {
+		c.warnedAt = time.Now()
 		s.log.Warn("local clock differs from the cluster's clock", "ahead", c.ahead, "correction", c.correction())
 	}
 }
@@ -180,24 +200,33 @@ func (c *nodeClock) correction() time.Duration {
 func (s *sender) buildClockReport(b *batch) *dmtv1.ClockReport {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	nowMs := s.now().UnixMilli()
-	report := &dmtv1.ClockReport{
-		AheadMs:      s.nodeClock.ahead.Milliseconds(),
-		SentMs:       nowMs,
-		CorrectionMs: s.nodeClock.correction().Milliseconds(),
-	}
+	c := &s.nodeClock
+	reading := s.readClocks()
 
-	// If the clock was set after it had dated these values, the cluster must not reject them before they are dated
-	// again. So the report has the time of that earlier clock.
-	if b == nil || b.wasRejected {
-		return report
-	}
-	for i, d := range b.deltas {
-		if b.isMisdated(i) || d.dating == recovered && d.bucketStart*1000 > nowMs+report.CorrectionMs {
-			report.CorrectionMs = b.encodedDeltas[i].Start*1000 - nowMs
+	// If the clock has been set since it dated some values, the cluster must not reject them before they are dated
+	// again. So the report gives the time of the earlier clock: that of the value that is furthest out.
+	present := reading.wall.Add(c.correction() - reading.stepSince(c.steps.last))
+	if b != nil && !b.wasRejected {
+		earliest, latest := present, present
+		for i, d := range b.deltas {
+			start := time.Unix(b.encodedDeltas[i].Start, 0)
+			if start.After(latest) && (b.isMisdated(i) || d.dating == recovered) {
+				latest = start
+			}
+			if start.Before(earliest) && b.isMisdated(i) {
+				earliest = start
+			}
+		}
+
+		if latest.Sub(present) > window.MaxFuture/2 {
+			present = latest
+		} else {
+			present = earliest
 		}
 	}
-	return report
+
+	sentMs := reading.wall.UnixMilli()
+	return &dmtv1.ClockReport{AheadMs: c.ahead.Milliseconds(), SentMs: sentMs, CorrectionMs: present.UnixMilli() - sentMs}
 }
 
 // withClockCheck extends try, which sends request for b, to report and compare the clocks. Attempts must not overlap.
@@ -205,13 +234,13 @@ func (s *sender) withClockCheck(
 	b *batch, request *dmtv1.IngestRequest, try func(context.Context, *member) (*dmtv1.IngestResponse, error),
 ) func(context.Context, *member) (*dmtv1.IngestResponse, error) {
 	return func(ctx context.Context, m *member) (*dmtv1.IngestResponse, error) {
-		sentAt := time.Now()
+		sent := s.readClocks()
 		request.Clock = s.buildClockReport(b)
 
 		res, err := try(ctx, m)
 		switch {
 		case err == nil:
-			s.observeIngest(sentAt, res)
+			s.observeIngest(sent, res)
 		case classifyError(err).reason == api.ReasonClocksDiffer:
 			// While all batches wait, only a status can show which clock is wrong. The next attempt asks again.
 			_, _ = s.requestWriteStatus(ctx, m)

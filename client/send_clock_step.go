@@ -65,18 +65,22 @@ func (s *sender) beginClockPeriod(now clockReading) {
 		return
 	}
 
-	// A step forward may also be the end of a freeze, which leaves the earlier times right. But if the clock has
-	// never matched the cluster's, the node has more likely just reached its time server.
-	isInDoubt := !c.wasKnown && (c.ahead != 0 || s.conn.lastError() != nil)
-	if step < 0 || isInDoubt {
+	// A step forward may be the end of a freeze, which leaves the earlier times right. It is a correction if the clock
+	// was that far behind. So is the first step of a node that has never reached its cluster, unless it may be a suspend.
+	wasBehind := step <= -c.ahead+maxIdleClockLag && c.ahead < 0
+	hasJustBooted := !c.wasKnown && c.ahead == 0 && now.uptime != 0 && s.conn.lastError() != nil
+	if step < 0 || wasBehind || hasJustBooted {
 		s.shiftDeltas(undated, step, undated)
 	}
+	c.ahead = min(0, c.ahead+step)
 
-	if c.wasKnown {
+	// No freeze sets a clock back, so the agreed time continues until the cluster says otherwise.
+	s.shiftDeltas(corrected, 0, dated)
+	c.isKnown = c.isKnown && c.wasAgreed && step < 0
+	if c.isKnown {
 		c.offset = roundToBuckets(c.offset - step)
 	}
-	c.isKnown = c.isKnown && step < 0
-	c.needsStatus = !c.isKnown && c.wasAgreed
+	c.needsStatus = c.wasAgreed || step < 0
 
 	// A process that is frozen between its calls may see a step every time.
 	if s.queue.pendingBytes > 0 && now.monotonic >= c.steps.nextWarningAt {

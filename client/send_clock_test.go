@@ -75,7 +75,7 @@ func TestClockSkew_WaitsBrieflyForAgreement(t *testing.T) {
 				res.Members = []*dmtv1.Member{{}, {}, {}}
 				res.Clock.Seconds += 3600
 				if time.Since(began) >= agreesAfter {
-					res.AgreedClock = res.Clock
+					res.WallClock, res.ClockAgreed = res.Clock, new(true)
 				}
 			}}
 			err := m.connect(t).AddValuesAt(t.Context(), "m", "n", time.Time{}, []int64{1}, nil)

@@ -11,8 +11,10 @@ import (
 type dating uint8
 
 const (
-	// dated values have a timestamp, or the time of a clock that the cluster has confirmed or corrected.
+	// dated values have a timestamp, or a time that is final.
 	dated dating = iota
+	// corrected values have the time of the node's wall clock plus the offset, which may yet prove to be wrong.
+	corrected
 	// undated values have the time of the node's wall clock, whose offset is not known yet.
 	undated
 	// recovered values come from the spool, and seem to have the time of an earlier process's wall clock.
@@ -41,8 +43,15 @@ func (s *sender) dateNewDelta(d *delta) {
 	d.bucketStart = min(d.bucketStart, bucketStartOf(s.nodeClock.steps.last.wall))
 	if s.nodeClock.isKnown {
 		d.bucketStart += int64(s.nodeClock.offset / time.Second)
-		d.dating = dated
+		d.dating = s.nodeClock.datingByOffset()
 	}
+}
+
+func (c *nodeClock) datingByOffset() dating {
+	if c.offset == 0 {
+		return dated
+	}
+	return corrected
 }
 
 // guessDating classifies a delta from the spool, which does not store whether values had a timestamp.
@@ -58,7 +67,7 @@ func (s *sender) guessDating(d *delta) dating {
 // dateWaitingDeltas dates the pending deltas once the offset is known. The caller holds sender.mu.
 func (s *sender) dateWaitingDeltas() {
 	offset := s.nodeClock.offset
-	s.shiftDeltas(undated, offset, dated)
+	s.shiftDeltas(undated, offset, s.nodeClock.datingByOffset())
 
 	// The clock may have been different before the restart, so the offset says nothing about recovered values. But
 	// they cannot be from the future. If they are, the latest possible time is the best guess.

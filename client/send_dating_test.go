@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"testing"
@@ -128,6 +129,12 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 			d.record()
 			d.boot(wrongBy)
 		})
+		runDatingTest(t, fmt.Sprint("set wrong by ", wrongBy), 3, func(d *datingTest) {
+			d.boot(0)
+			d.record()
+			d.setClock(wrongBy)
+			d.record()
+		})
 		runDatingTest(t, fmt.Sprint("corrected from ", wrongBy), 3, func(d *datingTest) {
 			d.boot(wrongBy)
 			d.record()
@@ -139,16 +146,22 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 	for _, voters := range []int{1, 3} {
 		for _, wrongBy := range []time.Duration{-25 * year, -time.Hour, time.Hour, year} {
 			runDatingTest(t, fmt.Sprint("corrected before the first contact from ", wrongBy), voters, func(d *datingTest) {
+				if wrongBy < 0 && readUptime() == 0 {
+					d.Skip("this system cannot tell a step forward from a suspend")
+				}
 				d.setOutage(true)
 				d.boot(wrongBy)
 				d.record()
 				d.setClock(0)
 				d.record()
 			})
-			runDatingTest(t, fmt.Sprint("set wrong by ", wrongBy), voters, func(d *datingTest) {
-				d.boot(0)
-				d.record()
-				d.setClock(wrongBy)
+			runDatingTest(t, fmt.Sprint("corrected together with the cluster from ", wrongBy), voters, func(d *datingTest) {
+				d.setClusterLag(-wrongBy)
+				d.boot(wrongBy)
+				d.client.Recorder("n", RecorderOptions{})
+				time.Sleep(5 * time.Second)
+				d.setClusterLag(0)
+				d.setClock(0)
 				d.record()
 			})
 			runDatingTest(t, fmt.Sprint("set and reset in an outage by ", wrongBy), voters, func(d *datingTest) {
@@ -191,6 +204,13 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 			d.record()
 			d.setClock(0)
 		})
+		runDatingTest(t, fmt.Sprint("set wrong and back by ", wrongBy), 1, func(d *datingTest) {
+			d.boot(0)
+			d.record()
+			d.setClock(wrongBy)
+			d.record()
+			d.setClock(0)
+		})
 	}
 	runDatingTest(t, "ahead, and restarted in an outage", 3, func(d *datingTest) {
 		d.setOutage(true)
@@ -204,6 +224,39 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 		d.f.mu.Lock()
 		defer d.f.mu.Unlock()
 		d.f.agreesOnTime = true
+	})
+}
+
+func TestDating_AResponseFromBeforeAFreezeIsNoSample(t *testing.T) {
+	runDatingTest(t, "an hour", 3, func(d *datingTest) {
+		d.boot(0)
+		d.record()
+		rec := d.client.Recorder("n", RecorderOptions{})
+		try := d.client.sender.withClockCheck(nil, new(dmtv1.IngestRequest), func(context.Context, *member) (*dmtv1.IngestResponse, error) {
+			res := &dmtv1.IngestResponse{ClockMs: time.Now().UnixMilli(), ClockAgreed: new(true)}
+			d.setClusterLag(-time.Hour)
+			d.clock.freeze(time.Hour)
+			rec.AddInt("m", 1)
+			d.want[d.clock.bucketStart()]++
+			return res, nil
+		})
+		if _, err := try(d.Context(), nil); err != nil {
+			d.Fatal(err)
+		}
+	})
+}
+
+// One value that is too new must make the batch wait, although its other values would be accepted.
+func TestDating_ALongBacklogWaitsWhole(t *testing.T) {
+	runDatingTest(t, "an hour ahead", 1, func(d *datingTest) {
+		d.setOutage(true)
+		d.boot(time.Hour)
+		d.record()
+		time.Sleep(2 * time.Hour)
+		d.record()
+		d.setOutage(false)
+		time.Sleep(time.Minute)
+		d.setClock(0)
 	})
 }
 

@@ -138,10 +138,36 @@ func TestClock_ThreeVotersDateTheValuesOfAWrongNode(t *testing.T) {
 	f(1, false, time.Hour, 0)
 }
 
+// The log clock stays ahead when the members' clocks are set back, and a node must not follow it.
+func TestClock_NodesFollowTheMembersBack(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		clock := newAdjustableClock()
+		clock.advance(time.Hour)
+		c := startCluster(t, 3, clock.clusterOptions())
+		rec := c.Client().Recorder("n", client.RecorderOptions{})
+		add := func() {
+			time.Sleep(10 * time.Second)
+			rec.AddInt("m", 1)
+			if err := rec.Flush(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		add()
+		clock.advance(-time.Hour)
+		add() // its response has the news
+		add()
+		if got := countAround(t, c, time.Now()); got != 1 {
+			t.Errorf("%d values in the present, want the last one", got)
+		}
+	})
+}
+
 // The clock jumps by ten years, and then runs for three days. Only senders with the same time make the jump count.
 func TestClock_AJumpExpiresNothingUntilItIsAccepted(t *testing.T) {
 	t.Parallel()
-	f := func(name string, senderClock func(*adjustableClock) time.Time, wantHeld bool) {
+	f := func(name string, senderClock func(*adjustableClock) time.Time, reportsClock, wantHeld bool) {
 		inBubble(t, func(t *testing.T) {
 			clock := newAdjustableClock()
 			o := clock.clusterOptions()
@@ -152,10 +178,19 @@ func TestClock_AJumpExpiresNothingUntilItIsAccepted(t *testing.T) {
 			var seq uint64
 			send := func(now time.Time) {
 				seq++
+				if now.IsZero() {
+					if _, err := tracker.AddValues(t.Context(), &dmtv1.AddValuesRequest{Metric: "m", Node: "n", Values: []int64{1}}); err != nil {
+						t.Fatal(err)
+					}
+					return
+				}
+
 				e := entry(t, "m", "n", 1)
 				e.Start = now.Truncate(10 * time.Second).Unix()
 				req := ingestRequest(batchOf(1, seq, e))
-				req.Clock = &dmtv1.ClockReport{SentMs: now.UnixMilli()}
+				if reportsClock {
+					req.Clock = &dmtv1.ClockReport{SentMs: now.UnixMilli()}
+				}
 				if res, err := tracker.Ingest(t.Context(), req); err != nil || res.GetResults()[0].GetAccepted() != 1 {
 					t.Fatalf("%s: Ingest = %v, %v, want the value accepted", name, res, err)
 				}
@@ -184,9 +219,12 @@ func TestClock_AJumpExpiresNothingUntilItIsAccepted(t *testing.T) {
 			}
 		})
 	}
-	f("no sender", nil, true)
-	f("a sender with the old time", func(*adjustableClock) time.Time { return time.Now() }, true)
-	f("a sender with the new time", (*adjustableClock).now, false)
+	f("no sender", nil, false, true)
+	f("values without a time", func(*adjustableClock) time.Time { return time.Time{} }, false, true)
+	for _, reportsClock := range []bool{false, true} {
+		f("a sender with the old time", func(*adjustableClock) time.Time { return time.Now() }, reportsClock, true)
+		f("a sender with the new time", (*adjustableClock).now, reportsClock, false)
+	}
 }
 
 // Voters that have jumped together must not lead the nodes astray.
@@ -198,7 +236,7 @@ func TestClock_NoAgreementWhileAJumpIsInDoubt(t *testing.T) {
 		f := func(when string, want bool) {
 			t.Helper()
 			time.Sleep(20 * time.Second)
-			if _, got := c.Server(c.Leader()).Node().AgreedClock(); got != want {
+			if got := c.Server(c.Leader()).Node().IsClockAgreed(); got != want {
 				t.Errorf("%s: agreed %v, want %v", when, got, want)
 			}
 		}

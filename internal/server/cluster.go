@@ -73,7 +73,7 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res.HeldBack = leaderStatus.GetHeldBack()
 	res.LogHolds = leaderStatus.GetLogHolds()
 	res.Limits = leaderStatus.GetLimits()
-	res.AgreedClock = leaderStatus.GetAgreedClock()
+	res.WallClock, res.ClockAgreed = leaderStatus.GetWallClock(), leaderStatus.ClockAgreed
 	return res
 }
 
@@ -93,8 +93,9 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})
 	}
-	if now, ok := s.raftNode.AgreedClock(); ok {
-		res.AgreedClock = timestamppb.New(now)
+	res.WallClock = timestamppb.New(s.raftNode.ClusterNow())
+	if s.raftNode.IsClockAgreed() {
+		res.ClockAgreed = new(true)
 	}
 	if s.hasUnprotectedMemberRoutes() {
 		res.Warnings = []string{unprotectedMembersWarning}

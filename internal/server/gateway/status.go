@@ -160,10 +160,11 @@ func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 		res.Precision = own.GetPrecision()
 		res.Tiers = own.GetTiers()
 		res.Clock = own.GetClock()
-		res.AgreedClock = own.GetAgreedClock()
+		res.WallClock = own.GetWallClock()
 		res.ClusterFormat = own.GetClusterFormat()
 		if own != nil {
 			res.MaxRequestsIsFinal = own.MaxRequestsIsFinal
+			res.ClockAgreed = own.ClockAgreed
 		}
 	}
 

@@ -27,9 +27,14 @@ type clockAlarm struct {
 }
 
 // checkClocks returns a temporary error if an entry is too new or too old for the log clock, but not for the clock of
-// its sender. Either clock may be wrong, and a rejection would destroy the values. It runs on the leader, and report may be nil.
+// its sender. Either clock may be wrong, and a rejection would destroy the values. It runs on the leader.
+// report may be nil, and batches is not empty.
 func (in *Ingester) checkClocks(v *validate.Validator, report *dmtv1.ClockReport, batches []*dmtv1.Batch) error {
-	if report == nil || v.ClockUnsynced {
+	// Without a report, the times of the values are the only sign of the sender's clock.
+	if entries := batches[0].GetEntries(); report == nil && len(entries) > 0 {
+		in.Node.ObserveSenderClock(entries[len(entries)-1].GetStart() * 1000)
+	}
+	if report.GetSentMs() == 0 || v.ClockUnsynced {
 		return nil
 	}
 	in.Node.ObserveSenderClock(report.GetSentMs())

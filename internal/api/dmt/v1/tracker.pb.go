@@ -241,7 +241,7 @@ type ClockReport struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The client's clock was at least this far ahead at its last response, or behind if negative. 0 if it seemed right.
 	AheadMs int64 `protobuf:"zigzag64,1,opt,name=ahead_ms,json=aheadMs,proto3" json:"ahead_ms,omitempty"`
-	// The client's clock at the start of this attempt, in Unix milliseconds.
+	// The client's clock at the start of this attempt, in Unix milliseconds. 0 if a member has dated the values.
 	SentMs int64 `protobuf:"zigzag64,2,opt,name=sent_ms,json=sentMs,proto3" json:"sent_ms,omitempty"`
 	// The time by which the client dates its values, minus sent_ms.
 	CorrectionMs  int64 `protobuf:"zigzag64,3,opt,name=correction_ms,json=correctionMs,proto3" json:"correction_ms,omitempty"`
@@ -787,8 +787,9 @@ type IngestResponse struct {
 	SendSpreadMs uint32 `protobuf:"varint,5,opt,name=send_spread_ms,json=sendSpreadMs,proto3" json:"send_spread_ms,omitempty"`
 	// Set if clock_ms may be far behind the members' clocks, as right after an outage.
 	ClockUnsettled *bool `protobuf:"varint,6,opt,name=clock_unsettled,json=clockUnsettled,proto3,oneof" json:"clock_unsettled,omitempty"`
-	// Set if clock_ms is as certain as StatusResponse.agreed_clock.
-	ClockAgreed   *bool `protobuf:"varint,7,opt,name=clock_agreed,json=clockAgreed,proto3,oneof" json:"clock_agreed,omitempty"`
+	// As in StatusResponse. wall_clock_ms is absent if it is within a second of clock_ms.
+	ClockAgreed   *bool  `protobuf:"varint,7,opt,name=clock_agreed,json=clockAgreed,proto3,oneof" json:"clock_agreed,omitempty"`
+	WallClockMs   *int64 `protobuf:"zigzag64,8,opt,name=wall_clock_ms,json=wallClockMs,proto3,oneof" json:"wall_clock_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -870,6 +871,13 @@ func (x *IngestResponse) GetClockAgreed() bool {
 		return *x.ClockAgreed
 	}
 	return false
+}
+
+func (x *IngestResponse) GetWallClockMs() int64 {
+	if x != nil && x.WallClockMs != nil {
+		return *x.WallClockMs
+	}
+	return 0
 }
 
 type BatchResult struct {
@@ -9043,9 +9051,10 @@ type StatusResponse struct {
 	// Set for writers: the error max_requests of AddValues proves that the request was not ingested. Clients of
 	// 0.10.2 read it, and otherwise do not call AddValues.
 	MaxRequestsIsFinal *bool `protobuf:"varint,71,opt,name=max_requests_is_final,json=maxRequestsIsFinal,proto3,oneof" json:"max_requests_is_final,omitempty"`
-	// Set if at least three voters agree on the present time. A client with another clock then dates its
-	// values by this one.
-	AgreedClock   *timestamppb.Timestamp `protobuf:"bytes,72,opt,name=agreed_clock,json=agreedClock,proto3" json:"agreed_clock,omitempty"`
+	// The present by the members' wall clocks. Unlike the log clock, it can go back.
+	WallClock *timestamppb.Timestamp `protobuf:"bytes,72,opt,name=wall_clock,json=wallClock,proto3" json:"wall_clock,omitempty"`
+	// Set if at least three voters agree on wall_clock. A client with another clock then dates its values by this one.
+	ClockAgreed   *bool `protobuf:"varint,73,opt,name=clock_agreed,json=clockAgreed,proto3,oneof" json:"clock_agreed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9304,11 +9313,18 @@ func (x *StatusResponse) GetMaxRequestsIsFinal() bool {
 	return false
 }
 
-func (x *StatusResponse) GetAgreedClock() *timestamppb.Timestamp {
+func (x *StatusResponse) GetWallClock() *timestamppb.Timestamp {
 	if x != nil {
-		return x.AgreedClock
+		return x.WallClock
 	}
 	return nil
+}
+
+func (x *StatusResponse) GetClockAgreed() bool {
+	if x != nil && x.ClockAgreed != nil {
+		return *x.ClockAgreed
+	}
+	return false
 }
 
 type GatewayStatus struct {
@@ -15772,7 +15788,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x16\n" +
 	"\x06sketch\x18\x04 \x01(\fR\x06sketch\x12\x17\n" +
-	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\xb8\x02\n" +
+	"\awidth_s\x18\x05 \x01(\rR\x06widthS\"\xf3\x02\n" +
 	"\x0eIngestResponse\x12-\n" +
 	"\aresults\x18\x01 \x03(\v2\x13.dmt.v1.BatchResultR\aresults\x12\x19\n" +
 	"\bclock_ms\x18\x02 \x01(\x12R\aclockMs\x12\x1c\n" +
@@ -15781,9 +15797,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"cluster_id\x18\x04 \x01(\tR\tclusterId\x12$\n" +
 	"\x0esend_spread_ms\x18\x05 \x01(\rR\fsendSpreadMs\x12,\n" +
 	"\x0fclock_unsettled\x18\x06 \x01(\bH\x00R\x0eclockUnsettled\x88\x01\x01\x12&\n" +
-	"\fclock_agreed\x18\a \x01(\bH\x01R\vclockAgreed\x88\x01\x01B\x12\n" +
+	"\fclock_agreed\x18\a \x01(\bH\x01R\vclockAgreed\x88\x01\x01\x12'\n" +
+	"\rwall_clock_ms\x18\b \x01(\x12H\x02R\vwallClockMs\x88\x01\x01B\x12\n" +
 	"\x10_clock_unsettledB\x0f\n" +
-	"\r_clock_agreed\"\x90\x02\n" +
+	"\r_clock_agreedB\x10\n" +
+	"\x0e_wall_clock_ms\"\x90\x02\n" +
 	"\vBatchResult\x122\n" +
 	"\x06status\x18\x01 \x01(\x0e2\x1a.dmt.v1.BatchResult.StatusR\x06status\x12\x1a\n" +
 	"\baccepted\x18\x02 \x01(\x04R\baccepted\x12)\n" +
@@ -16589,7 +16607,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bquantile\x18\x03 \x01(\v2\x18.dmt.v1.QuantileEstimateR\bquantile\"=\n" +
 	"\rStatusRequest\x12\x1f\n" +
 	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
-	"\t_clusters\"\xa7\n" +
+	"\t_clusters\"\xdc\n" +
 	"\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
@@ -16627,10 +16645,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0fcontinuing_loss\x18= \x03(\tR\x0econtinuingLoss\x12/\n" +
 	"\agateway\x18> \x01(\v2\x15.dmt.v1.GatewayStatusR\agateway\x12%\n" +
 	"\x0ereusable_bytes\x18F \x01(\x03R\rreusableBytes\x126\n" +
-	"\x15max_requests_is_final\x18G \x01(\bH\x01R\x12maxRequestsIsFinal\x88\x01\x01\x12=\n" +
-	"\fagreed_clock\x18H \x01(\v2\x1a.google.protobuf.TimestampR\vagreedClockB\x15\n" +
+	"\x15max_requests_is_final\x18G \x01(\bH\x01R\x12maxRequestsIsFinal\x88\x01\x01\x129\n" +
+	"\n" +
+	"wall_clock\x18H \x01(\v2\x1a.google.protobuf.TimestampR\twallClock\x12&\n" +
+	"\fclock_agreed\x18I \x01(\bH\x02R\vclockAgreed\x88\x01\x01B\x15\n" +
 	"\x13_failures_toleratedB\x18\n" +
-	"\x16_max_requests_is_final\"B\n" +
+	"\x16_max_requests_is_finalB\x0f\n" +
+	"\r_clock_agreed\"B\n" +
 	"\rGatewayStatus\x121\n" +
 	"\bclusters\x18\x01 \x03(\v2\x15.dmt.v1.ClusterStatusR\bclusters\"\xb5\x01\n" +
 	"\rClusterStatus\x12\x12\n" +
@@ -17660,7 +17681,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	194, // 193: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	107, // 194: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	102, // 195: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	194, // 196: dmt.v1.StatusResponse.agreed_clock:type_name -> google.protobuf.Timestamp
+	194, // 196: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
 	103, // 197: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	101, // 198: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	106, // 199: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
