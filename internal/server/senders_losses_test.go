@@ -107,6 +107,51 @@ func TestSenders_ListsLossesOnNodes(t *testing.T) {
 	})
 }
 
+// The rest of a full report has no name. Every member must warn once of the names that its sender may write, however many
+// nodes report, unless the reason is one that generated names have.
+func TestSenders_WarnsOfTheRestOfAFullReport(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 3)
+		anonymous := newAuthClient(t, c.Addr(0), nil)
+		adminToken := anonymous.createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
+		admin := anonymous.withToken(adminToken)
+		limited := admin.withToken(admin.createToken(t, &dmtv1.Token{Name: "edge", Role: "write", Metrics: []string{"lat*"}}))
+		send := func(caller authClient, seq uint64, reason string, nodes int) {
+			t.Helper()
+			req := ingestRequest(batchOf(1, seq, entry(t, "lat", "a", 1)))
+			for i := range nodes {
+				req.Losses = append(req.Losses, &dmtv1.LossReport{Node: fmt.Sprint("n", i), Reason: reason, Points: 1, Values: 1})
+			}
+			if _, err := dmtv1connect.NewTrackerClient(&http.Client{Transport: caller}, "http://"+c.Addr(0)).Ingest(t.Context(), req); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(10 * time.Second)
+		}
+		want := func(wantWarnings ...string) {
+			t.Helper()
+			for member := range 3 {
+				reader := connectTo(t, c.Addr(member), adminToken)
+				wantQueryWarnings(t, reader, "lat", wantWarnings...)
+				if got, err := reader.Senders(t.Context(), "fine"); err != nil || len(got.Outcomes) > 0 {
+					t.Errorf("Senders(fine) = %+v, %v, want no rows", got, err)
+				}
+			}
+		}
+
+		for i, reason := range []string{api.ReasonBadMetric, api.ReasonBadLine, api.ReasonTooManySeries, api.ReasonNotFinite} {
+			send(admin, uint64(i+1), reason, 1)
+		}
+		want()
+
+		send(limited, 5, "memory", 5)
+		want("lat may lack values")
+
+		send(admin, 6, api.ReasonKernelDropped, 200) // displaces the rows of those five nodes
+		want("lat may lack values")
+	})
+}
+
 func TestSenders_ListsACorruptEntryOnce(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

@@ -12,6 +12,9 @@ import (
 )
 
 const (
+	reasonDamagedSpool = "damaged_spool"
+	reasonOther        = "other"
+
 	remedyForOtherLoss  = "the node's log gives the cause"
 	remedyForUnknownEnd = "the node gave up a batch that may have been counted; it is a copy of another, " +
 		"was offline for a week, or has reached another cluster"
@@ -22,7 +25,7 @@ var remedyByNodeLoss = map[string]string{
 	"memory":                      "the node's backlog exceeded its limit; raise --max-pending or Options.MaxPendingBytes",
 	"age":                         "values were in the node's spool for too long; see Options.SpoolAge",
 	"closed":                      "the program added values after it had closed their recorder or tracker",
-	"damaged_spool":               "the node's spool was partly unreadable; check its disk",
+	reasonDamagedSpool:            "the node's spool was partly unreadable; check its disk",
 	api.ReasonTooManySeries:       "the agent has reached --max-series; raise it, or send fewer label sets",
 	api.ReasonBadLine:             "the agent has received invalid lines; its log quotes them with the cause",
 	api.ReasonKernelDropped:       "the agent's receive buffer was full, so datagrams were dropped; its log has the remedy",
@@ -49,7 +52,7 @@ func recordNodeLosses(ctx context.Context, losses []*dmtv1.LossReport, isDuplica
 
 		reason := outcome.Reason{Kind: outcome.Dropped, Effect: outcome.Loss, Code: l.GetReason(), Remedy: remedyByNodeLoss[l.GetReason()]}
 		if reason.Remedy == "" {
-			reason.Code, reason.Remedy = "other", remedyForOtherLoss
+			reason.Code, reason.Remedy = reasonOther, remedyForOtherLoss
 		}
 		// No quantile includes NaN, and a program may add it at every interval.
 		if l.GetMayBeCounted() || reason.Code == api.ReasonNotFinite || reason.Code == api.ReasonConflict {
@@ -60,8 +63,19 @@ func recordNodeLosses(ctx context.Context, losses []*dmtv1.LossReport, isDuplica
 		if !isDuplicate {
 			loss.Points, loss.Values = uint64(l.GetPoints()), l.GetValues()
 		}
-		rejection.RecordNodeLoss(ctx, loss)
+		if l.GetMetric() == "" && isLossOfValidNames(reason) {
+			rejection.RecordUnnamedNodeLoss(ctx, loss, caller.MetricPatterns)
+		} else {
+			rejection.RecordNodeLoss(ctx, loss)
+		}
 	}
+}
+
+// isLossOfValidNames reports whether a loss without a name is the rest of a full report, and has certainly cost values
+// of valid metrics. Others may not concern any such metric, or can last for as long as one program generates names.
+func isLossOfValidNames(r outcome.Reason) bool {
+	isUnknown := r.Code == api.ReasonKernelDropped || r.Code == reasonDamagedSpool || r.Code == reasonOther
+	return r.Effect == outcome.Loss && !isUnknown && !api.IsRejectedName(r.Code)
 }
 
 // recordFaultyEntry describes the entry for which a request is rejected, if its error names one.

@@ -16,7 +16,7 @@ func addNodeLoss(table *Table, name, node string) { addNodeLossFor(table, "memor
 
 func addNodeLossFor(table *Table, code, name, node string) {
 	reason := outcome.Reason{Kind: outcome.Dropped, Effect: outcome.Loss, Code: code}
-	table.addAndLog(name, &outcome.Summary{Reason: reason, Points: 1, Values: 1, Example: outcome.Point{Metric: window.Metric(name), Node: node}})
+	table.addAndLog(name, &outcome.Summary{Reason: reason, Points: 1, Values: 1, Example: outcome.Point{Metric: window.Metric(name), Node: node}}, nil)
 }
 
 func TestTable_BoundsLossesOnNodes(t *testing.T) {

@@ -58,7 +58,7 @@ type requestRejections struct {
 	onlyPoint      outcome.Point // the content of a request that writes one series, or the entry of faultyBatch
 	faultyBatch    BatchID
 	write          failedWrite
-	nodeLosses     []*outcome.Summary
+	nodeLosses     []nodeLoss
 
 	// The arguments of RecordWrongClock.
 	clockAhead       time.Duration
@@ -176,8 +176,8 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 				bounded.Reason.Code = p.reasonAsMetricLabel(key.Code)
 				p.Table.add(key.Name, &bounded, nil)
 			}
-			for _, s := range rec.nodeLosses {
-				p.Table.addAndLog(s.Example.Metric.Name(), s)
+			for _, l := range rec.nodeLosses {
+				p.Table.addAndLog(l.summary.Example.Metric.Name(), l.summary, l.write)
 			}
 			for _, s := range rec.mistimedSketches {
 				p.Table.addWrongClock(rec.clockAhead, s)

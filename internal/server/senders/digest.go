@@ -41,7 +41,11 @@ func digest(rows []*dmtv1.SenderOutcome) []*dmtv1.SenderOutcome {
 		turns[r] = counts[kinds[r]]
 		counts[kinds[r]]++
 	}
-	slices.SortStableFunc(rows, func(a, b *dmtv1.SenderOutcome) int { return turns[a] - turns[b] })
+
+	// Problems go first, because a sum of them can make a healthy name warn.
+	slices.SortStableFunc(rows, func(a, b *dmtv1.SenderOutcome) int {
+		return cmp.Or(trueFirst(kinds[a].isRecentProblem, kinds[b].isRecentProblem), turns[a]-turns[b])
+	})
 
 	var kept []*dmtv1.SenderOutcome
 	omitted := make(map[rowKind][]*dmtv1.SenderOutcome)

@@ -243,13 +243,15 @@ func mergeVisibleRows(caller *auth.Caller, name string, rows []*dmtv1.SenderOutc
 
 // redact removes the parts of a row that can tell a token with limits about other metrics.
 func redact(r *dmtv1.SenderOutcome) {
-	isRequest := r.GetName() == ""
-	if isRequest {
+	isShared := r.GetName() == ""
+	if isShared {
+		r.Metric = ""
 		r.Node = ""
+		r.LagMs = nil
 		r.AffectedNames = nil
 	}
 
-	quotesOnlySizes := isRequest && r.GetReason() == api.ReasonTooLarge
+	quotesOnlySizes := isShared && r.GetReason() == api.ReasonTooLarge
 	if r.GetOutcome() == outcome.Rejected.String() && !quotesOnlySizes {
 		r.Remedy = "the error can name other metrics, so only a token without limits may read it"
 	}
@@ -283,7 +285,7 @@ func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 		case r.GetRequests() > 0:
 			text = fmt.Sprintf("may lack values: recent requests were rejected whole (%s)", r.GetReason())
 		case r.GetName() == "":
-			text = fmt.Sprintf("%s: it seems to be among many names whose recent points have the outcome %s (%s)",
+			text = fmt.Sprintf("%s: it may be among many names whose recent points have the outcome %s (%s)",
 				describeConsequence(r), r.GetOutcome(), r.GetReason())
 		default:
 			text = fmt.Sprintf("%s: recent points have the outcome %s (%s)", describeConsequence(r), r.GetOutcome(), r.GetReason())

@@ -148,3 +148,67 @@ func TestPace_SlowsOnlyTheResponseThatAsksForIt(t *testing.T) {
 		}
 	})
 }
+
+// The example of a full table is another metric. Only the whole table has it, and a token with limits does not see it
+// even if a member sends it.
+func TestView_FullTableShowsNoOtherMetric(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newView()
+		badBucket := outcome.Rejection("bad_bucket", "invalid bounds")
+		for i := range 4100 {
+			record(v, badBucket, fmt.Sprint("user_", i), "n1")
+		}
+		record(v, badBucket, "h", "n1")
+		record(v, badBucket, `secret{team="payroll"}`, "secret-1")
+
+		for _, req := range []*dmtv1.PeerSendersRequest{{Name: "h"}, {NotableOnly: true}} {
+			if got := v.Local(req).String(); !strings.Contains(got, "table_full") || strings.Contains(got, "payroll") {
+				t.Errorf("Local(%v) lacks table_full, or has its example", req)
+			}
+		}
+
+		for _, r := range indexByName(v.Local(&dmtv1.PeerSendersRequest{}).GetOutcomes())[""] {
+			if !strings.Contains(r.GetMetric(), "payroll") {
+				t.Errorf("the whole table has %v, want the example", r)
+			}
+			redact(r)
+			if strings.Contains(r.String(), "secret") {
+				t.Errorf("redact leaves %v", r)
+			}
+		}
+	})
+}
+
+func TestView_UnnamedLossOfANodeSilencesNoFullTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newView()
+		for i := range 4100 {
+			record(v, nodeLoss("memory"), fmt.Sprint("user_", i), "n1")
+		}
+		record(v, nodeLoss(api.ReasonKernelDropped), "", "n2")
+
+		other, _ := copyOf(v)
+		if got := other.Warnings(t.Context(), "user_4099"); len(got) != 1 {
+			t.Errorf("Warnings(user_4099) on another member = %q, want one", got)
+		}
+	})
+}
+
+// A member of 0.10.2 knows no filters, so a sum of problems would make it warn of every name.
+func TestDigest_AddsUpExpectedRowsBeforeProblems(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newView()
+		for i := range 100 {
+			record(v, outcome.Rejection("bad_bucket", strings.Repeat("x", 150)), fmt.Sprint("bad_", i), "n1")
+		}
+		for i := range 400 {
+			record(v, intake.ReasonIgnoredName, fmt.Sprint("ignored_", i), "n1")
+		}
+
+		for _, r := range v.Local(&dmtv1.PeerSendersRequest{NotableOnly: true}).GetOutcomes() {
+			if r.GetName() == "" && api.IsProblem(r) {
+				t.Errorf("the digest adds up %d problems", r.GetPoints())
+			}
+		}
+	})
+}
