@@ -13,6 +13,8 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 )
 
 const formAdvice = "put the parameters into the URL, or POST them as application/x-www-form-urlencoded or multipart/form-data"
@@ -20,10 +22,14 @@ const formAdvice = "put the parameters into the URL, or POST them as application
 // maxFormParts bounds the fields of a multipart form, as package url does for the other kind.
 const maxFormParts = 10_000
 
+// compressionPattern matches a Content-Encoding that names a compression. Some clients put a charset there.
+var compressionPattern = lazy.Regexp(`(?i)\b(gzip|deflate|br|zstd|snappy|lz4|compress)\b`)
+
 // parseForm sets r.Form to the parameters in the body and the URL. Unlike r.ParseForm, it rejects a body that it cannot
 // read as a form, because a query without its time or selector would have another result.
 func parseForm(r *http.Request) error {
-	if encoding := r.Header.Get("Content-Encoding"); encoding != "" && encoding != "identity" {
+	encoding := r.Header.Get("Content-Encoding")
+	if r.ContentLength != 0 && compressionPattern().MatchString(encoding) {
 		return badRequestErrorf("Content-Encoding: %.80q is not supported; send the form with gzip, or uncompressed", encoding)
 	}
 
@@ -37,10 +43,10 @@ func parseForm(r *http.Request) error {
 		r.PostForm, err = readMultipartForm(r)
 	case isPost && mediaType == "application/x-www-form-urlencoded":
 	default:
-		// Some HTTP libraries send an empty object for want of a body.
+		// Some HTTP libraries send an empty object or null for want of a body.
 		var start []byte
 		start, err = io.ReadAll(io.LimitReader(r.Body, 64))
-		if start = bytes.TrimSpace(start); len(start) > 0 && string(start) != "{}" {
+		if !slices.Contains([]string{"", "{}", "null"}, string(bytes.TrimSpace(start))) {
 			return badRequestErrorf("the body of a %s with the Content-Type %.80q is not read; %s", r.Method, contentType, formAdvice)
 		}
 		r.PostForm = url.Values{}

@@ -154,6 +154,7 @@ func TestRoutes_IgnoreNoPartOfARequestInSilence(t *testing.T) {
 		f("POST query", multipart, parts, 400, "EOF")
 		f("POST query?query=7&time=5", multipart, "", 200, `"result":[5,"7"]}}`)
 		f("POST query?query=7&time=5", "application/json", "{}", 200, `"result":[5,"7"]}}`)
+		f("POST query?query=7&time=5", "application/json", "null", 200, `"result":[5,"7"]}}`)
 		f("POST query?query=7", "application/json", `{"time":5}`, 400, form)
 		f("POST query?query=7", "", "time=5", 400, form)
 		f("GET query?query=7", form, "time=5", 400, "body of a GET")
@@ -164,4 +165,19 @@ func TestRoutes_IgnoreNoPartOfARequestInSilence(t *testing.T) {
 		f("GET labels?match=lat", "", "", 200, `write match[]`)
 		f("POST query?query=8", form, "query=7", 200, `only \"7\" is used`)
 	})
+}
+
+func TestParseForm_RejectsOnlyACompressedBody(t *testing.T) {
+	f := func(method, encoding, body string, wantOK bool) {
+		t.Helper()
+		r := httptest.NewRequest(method, "/api/v1/query?query=7", strings.NewReader(body))
+		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+		r.Header.Set("Content-Encoding", encoding)
+		if err := parseForm(r); (err == nil) != wantOK {
+			t.Errorf("parseForm(%s of %q in %s) = %v, want success: %v", method, body, encoding, err, wantOK)
+		}
+	}
+	f("GET", "gzip", "", true)
+	f("POST", "UTF-8", "time=5", true)
+	f("POST", "snappy", "\x06\x14time=5", false)
 }
