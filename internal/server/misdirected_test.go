@@ -37,8 +37,8 @@ func TestMisdirected_ErrorsNameTheCause(t *testing.T) {
 		}
 
 		const protobuf, json = "application/x-protobuf", "application/json"
-		f("POST /", json, "", nil, 404, "OTLP to the path /v1/metrics")
-		f("POST /v1/metrics/v1/metrics", protobuf, "", nil, 404, "OTLP to the path /v1/metrics")
+		f("POST /", json, "", nil, 404, "OTLP to exactly the path /v1/metrics")
+		f("POST /v1/metrics/v1/metrics", protobuf, "", nil, 404, "OTEL_EXPORTER_OTLP_ENDPOINT takes no path")
 		f("POST /api/v1/push", protobuf, "snappy", nil, 404, "remote write to the path /api/v1/write")
 		f("POST /v1/traces", protobuf, "", nil, 404, "only the metrics")
 		f("POST /opentelemetry.proto.collector.logs.v1.LogsService/Export", "application/grpc", "", nil, 200, "only the metrics")
@@ -54,7 +54,7 @@ func TestMisdirected_ErrorsNameTheCause(t *testing.T) {
 
 		gzipped := []byte(gzippedZeros(t, 10))
 		f("POST /api/v1/write", protobuf, "gzip", gzipped, 415, `"gzip" is not snappy`)
-		f("POST /api/v1/write", protobuf, "", nil, 415, "OTLP to the path /v1/metrics")
+		f("POST /api/v1/write", protobuf, "", nil, 415, "OTLP to exactly the path /v1/metrics")
 		f("POST /api/v1/write", protobuf, "snappy", []byte("\xff\x06\x00\x00sNaPpY"), 400, "framed format")
 		f("POST /api/v1/write", protobuf, "snappy", snappy.Encode(nil, []byte{4<<3 | 2, 0, 5<<3 | 2, 0}), 400, "2.0 request")
 		f("POST /v1/metrics", protobuf, "snappy", nil, 415, "remote write to the path /api/v1/write")
@@ -62,8 +62,9 @@ func TestMisdirected_ErrorsNameTheCause(t *testing.T) {
 		f("POST /v1/metrics", json, "GZIP", []byte("{}"), 400, "says gzip, but")
 		f("POST /v1/metrics", protobuf, "", []byte(`{"resourceMetrics":[{"scopeMetrics":[]}]}`), 400, "the body is JSON")
 		f("POST /api/v1/query", "application/x-www-form-urlencoded", "br", []byte("query=1"), 400, "Content-Encoding")
+		f("GET /api/v1/query?query=1", "", "gzip", nil, 200, "success")
 		f("POST /v1/metrics", json, "gzip", gzipped[:len(gzipped)-1], 400, "whole gzip streams")
-		f("POST /opentelemetry.proto.collector.metrics.v1.MetricsService/Export", protobuf, "", nil, 404, "OTLP to the path /v1/metrics")
+		f("POST /opentelemetry.proto.collector.metrics.v1.MetricsService/Export", protobuf, "", nil, 404, "OTLP to exactly the path /v1/metrics")
 
 		values := []byte(`{"metric":"m","node":"a","values":[1]}`)
 		f("POST /dmt.v1.Tracker/AddValues?trace=1", json, "", values, 200, "count")

@@ -101,7 +101,7 @@ func Decode(body []byte, f Format, o Options) ([]Point, *Response, error) {
 		o.Buffers = new(intake.Buffers)
 	}
 	d := decoder{options: o, exportResponse: new(Response)}
-	data, err := unmarshal(body, f, &d.memoryEstimate)
+	data, err := unmarshal(body, f, &d.memoryEstimate, d.exportResponse)
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the export request: %w", err)
 	}

@@ -32,6 +32,7 @@ type Response struct {
 	outcomes              outcome.Tally
 	rejectionsByReason    intake.RejectionSummaries
 	numRejected           uint64
+	exportWarning         string // concerns no single metric
 	rejectionsAndWarnings []rejectionOrWarning
 	// rejected points whose reason is not listed, because the response already lists
 	// maxListedReasons others
@@ -115,6 +116,9 @@ func (r *Response) RejectedCount() uint64 { return r.numRejected }
 // empty if there are none.
 func (r *Response) Text() string {
 	var parts []string
+	if r.exportWarning != "" {
+		parts = append(parts, intake.Shorten(r.exportWarning, maxReasonTextBytes))
+	}
 	for _, n := range r.rejectionsAndWarnings {
 		verb := "noted"
 		if n.isRejection {

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
@@ -30,11 +31,11 @@ const (
 
 // unmarshal decodes a request, after adding its estimated size to memory. It uses MetricsData,
 // which has the same fields as ExportMetricsServiceRequest, because importing that type would link
-// gRPC.
-func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate) (*metrics.MetricsData, error) {
+// gRPC. It adds any warning to response.
+func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate, response *Response) (*metrics.MetricsData, error) {
 	data := new(metrics.MetricsData)
 	if f == JSON {
-		return data, unmarshalJSON(body, data, memory)
+		return data, unmarshalJSON(body, data, memory, response)
 	}
 
 	var packedFields int
@@ -49,14 +50,14 @@ func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate) (*metrics.M
 	return data, unmarshalRepairing(body, data.ProtoReflect(), memory)
 }
 
-func unmarshalJSON(body []byte, data *metrics.MetricsData, memory *intake.MemoryEstimate) error {
+func unmarshalJSON(body []byte, data *metrics.MetricsData, memory *intake.MemoryEstimate, response *Response) error {
 	// A brace opens every message, and a comma separates the elements of every list.
 	messages, elements := int64(bytes.Count(body, []byte("{"))), int64(bytes.Count(body, []byte(",")))
 	if err := memory.Add(messages*messageBytes + elements*intake.BucketBytes); err != nil {
 		return err
 	}
 
-	if unmarshalValidJSON(body, data) == nil {
+	if unmarshalValidJSON(body, data, response) == nil {
 		return nil
 	}
 
@@ -64,21 +65,30 @@ func unmarshalJSON(body []byte, data *metrics.MetricsData, memory *intake.Memory
 	if err != nil {
 		return err
 	}
-	return unmarshalValidJSON(repaired, data)
+	return unmarshalValidJSON(repaired, data, response)
 }
 
-// unmarshalValidJSON skips unknown fields, as OTLP requires. But if no metric remains, such a field was the content.
-func unmarshalValidJSON(body []byte, data *metrics.MetricsData) error {
+// dataPointsPattern matches the start of a list of points in JSON, however its sender spells the field.
+var dataPointsPattern = lazy.Regexp(`(?i)"data_?points"\s*:\s*\[\s*\{`)
+
+// unmarshalValidJSON skips unknown fields, as OTLP requires. If no metric remains, the response names such a field. If the
+// skipped fields have held all points of the export, that is an error, so that the loss is listed.
+func unmarshalValidJSON(body []byte, data *metrics.MetricsData, response *Response) error {
 	strictErr := protojson.UnmarshalOptions{RecursionLimit: maxDepth}.Unmarshal(body, data)
 	if strictErr == nil {
 		return nil
 	}
 
 	err := protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
-	if err == nil && !hasMetrics(data) {
-		return fmt.Errorf("it has no metrics in resourceMetrics[].scopeMetrics[].metrics: %w", strictErr)
+	if err != nil || hasMetrics(data) {
+		return err
 	}
-	return err
+
+	if dataPointsPattern().Match(body) {
+		return fmt.Errorf("its points are not in resourceMetrics[].scopeMetrics[].metrics: %w", strictErr)
+	}
+	response.exportWarning = fmt.Sprintf("the export has no metrics, and a field that was skipped: %v", strictErr)
+	return nil
 }
 
 func hasMetrics(data *metrics.MetricsData) bool {

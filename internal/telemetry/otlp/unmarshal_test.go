@@ -126,3 +126,16 @@ func TestBeginsAsExport_TellsDamagedExportsFromJunk(t *testing.T) {
 		}
 	}
 }
+
+func TestDecode_RejectsUnknownFieldsOnlyIfTheyHoldAllPoints(t *testing.T) {
+	const empty = `{"resourceMetrics":[{"resource":{"attributes":[],"schemaUrl":"x"},"scopeMetrics":[]}]}`
+	_, response, err := Decode([]byte(empty), JSON, Options{})
+	if err != nil || response.RejectedCount() != 0 || !strings.Contains(string(response.Encode(JSON)), "schemaUrl") {
+		t.Errorf("Decode(%s) = %+v, %v, want only a warning that names schemaUrl", empty, response, err)
+	}
+
+	const obsolete = `{"resourceMetrics":[{"instrumentationLibraryMetrics":[{"metrics":[{"histogram":{"dataPoints": [{}]}}]}]}]}`
+	if _, _, err := Decode([]byte(obsolete), JSON, Options{}); err == nil || !strings.Contains(err.Error(), "instrumentationLibraryMetrics") {
+		t.Errorf("Decode(%s) = %v, want an error that names the field", obsolete, err)
+	}
+}

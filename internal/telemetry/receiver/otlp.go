@@ -21,7 +21,8 @@ const otlpProtocolName = "otlp"
 const OTLPPath = "/v1/metrics"
 
 // OTLPPathAdvice is the remedy for an export to another path.
-const OTLPPathAdvice = "send OTLP to the path " + OTLPPath + ", with which OTEL_EXPORTER_OTLP_METRICS_ENDPOINT or the exporter's URL must end"
+const OTLPPathAdvice = "send OTLP to exactly the path " + OTLPPath +
+	"; OTEL_EXPORTER_OTLP_METRICS_ENDPOINT includes that path, but OTEL_EXPORTER_OTLP_ENDPOINT takes no path"
 
 // OTLPSizeAdvice is the remedy for an export that is too large.
 const OTLPSizeAdvice = "send smaller batches: in a Collector, set or lower send_batch_max_size of the batch processor"
