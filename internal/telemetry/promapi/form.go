@@ -74,7 +74,7 @@ func readMultipartForm(r *http.Request) (url.Values, error) {
 	form := make(url.Values)
 	for range maxFormParts {
 		part, err := parts.NextPart()
-		if err == io.EOF { // a truncated form has an error that wraps io.EOF
+		if err == io.EOF { //nolint:errorlint // a truncated form has an error that wraps io.EOF
 			return form, nil
 		}
 		if err != nil {
