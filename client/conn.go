@@ -136,13 +136,6 @@ func (c *clusterConn) reportAuthError(err error, p retryPolicy, errorCount int) 
 	}
 }
 
-// isDenied reports whether the cluster is rejecting a batch because of the client's token.
-func (c *clusterConn) isDenied() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.lastAuthErr != nil
-}
-
 // clearAuthError records that the cluster accepts the client's token for ingestion again.
 func (c *clusterConn) clearAuthError() {
 	c.mu.Lock()

@@ -270,8 +270,7 @@ func (r *Recorder) Close(ctx context.Context) error {
 	ctx, cancel := r.sender.clock.withDefaultLimit(ctx, r.sender.options.CloseTimeout)
 	defer cancel()
 	r.rejectNewValues()
-	err := r.flush(ctx)
-	r.sender.unregisterSource(&r.sourceState)
+	err := r.flushAndUnregister(ctx)
 	err = joinErrors(err, r.unclosedBuffersError())
 	if err == nil && r.nodeErr != nil {
 		return r.nodeErr

@@ -157,7 +157,6 @@ func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
 	if unsent == nil {
 		s.retrySetAsideBatches()
 		s.awaitLossReport(ctx) // it also waits for those attempts
-		unsent = s.remainingSetAsideError()
 	}
 	lost := s.takeAllUnreportedLosses(sources)
 	for _, a := range sources {
@@ -169,6 +168,9 @@ func (s *sender) shutdown(ctx context.Context, sources []*sourceState) error {
 	s.cancel() // cancel under the lock, so that no goroutine starts afterwards
 	s.mu.Unlock()
 	s.wg.Wait()
+	if unsent == nil {
+		unsent = s.leftoverError()
+	}
 	spoolErr := s.closeSpool()
 	values, batches, spooled := s.abandonUnsent(unsent)
 	s.deliverReports()

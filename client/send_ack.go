@@ -265,7 +265,6 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	wasSetAside := s.queue.setAsideBatches[b] != nil
 	s.finishBatch(b)
 	s.restoreLosses(b)
 
@@ -273,9 +272,7 @@ func (s *sender) dropOrRequeueDeltas(b *batch, rejected []*delta, decision retry
 	var requeued []*delta
 	for i, d := range b.deltas {
 		if !isRejected[d] {
-			if wasSetAside {
-				s.moveDelta(d, d.sourceState.currentFlushWaitGroup())
-			}
+			s.unparkDelta(d)
 			s.spoolDelta(d)
 			requeued = append(requeued, d)
 			continue

@@ -59,6 +59,7 @@ func (s *sender) enforceMemoryLimit() {
 	for _, state := range s.queue.setAsideBatches {
 		exemptBytes += state.memoryBytes
 	}
+	exemptBytes = min(exemptBytes, s.memoryLimit()) // gateways that disagree can have every batch set aside
 	if s.isFreezing() {
 		exemptBytes += s.spool.frozenBytes
 	}

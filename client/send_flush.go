@@ -247,14 +247,31 @@ func (s *sender) flushAll(ctx context.Context) error {
 	sources := s.listSources()
 	s.mu.Unlock()
 
-	unsent := s.flushSources(ctx, sources)
+	unsent := s.sendAndWait(ctx, sources)
+	if unsent == nil {
+		unsent = s.takeParkedError(sources...)
+	}
 	return joinUnsent(unsent, s.takeAllUnreportedLosses(sources))
 }
 
 // flush sends the values of a recorder or tracker, waits until they are acknowledged or lost, and
 // returns the losses since the last flush.
 func (src *sourceState) flush(ctx context.Context) error {
-	unsent := src.sender.flushSources(ctx, []*sourceState{src})
+	unsent := src.sender.sendAndWait(ctx, []*sourceState{src})
+	if unsent == nil {
+		unsent = src.sender.takeParkedError(src)
+	}
+	return joinUnsent(unsent, src.takeUnreportedLosses())
+}
+
+// flushAndUnregister is the last flush of a recorder or tracker. It also returns parked values that were reported before.
+func (src *sourceState) flushAndUnregister(ctx context.Context) error {
+	defer src.sender.unregisterSource(src)
+
+	unsent := src.sender.sendAndWait(ctx, []*sourceState{src})
+	if unsent == nil {
+		unsent = src.parkedError()
+	}
 	return joinUnsent(unsent, src.takeUnreportedLosses())
 }
 

@@ -237,5 +237,167 @@ func TestSetAside_NextFlushReportsTheValues(t *testing.T) {
 			t.Errorf("Flush = %v, want 3 values in 1 batch", err)
 		}
 		flush(t, rec)
+
+		checkUnsent(t, "Recorder.Close", rec.Close(t.Context()), 3)
+	})
+}
+
+func checkUnsent(t *testing.T, call string, err error, values uint64) {
+	t.Helper()
+	unsent, _ := errors.AsType[*UnsentError](err)
+	if unsent == nil || unsent.Values != values || errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("%s = %v, want %d unsent values without a timeout", call, err, values)
+	}
+}
+
+func TestSetAside_ClientFlushReportsAClosedRecorder(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		c := l.start(t, Options{Logger: quietLogger})
+		defer clienthook.Of(c).Kill()
+		rec := c.Recorder("n1", RecorderOptions{})
+		failOver(t, l, g, rec, 3)
+		checkUnsent(t, "Recorder.Close", rec.Close(t.Context()), 3)
+		time.Sleep(time.Minute)
+
+		checkUnsent(t, "Client.Flush", c.Flush(t.Context()), 3)
+	})
+}
+
+// The former cluster returns for the last attempt and rejects the batch, and the new one is busy.
+func TestSetAside_CloseReportsRequeuedValues(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		c := l.startWithoutSpool(t)
+		rec := c.Recorder("n1", RecorderOptions{})
+		loseRequests(t, l, c, func() {
+			rec.AddInt("a", 1)
+			rec.AddInt("b", 1)
+		})
+		g.set(g.us, true)
+		l.w.setFaults(nil)
+		time.Sleep(time.Hour)
+
+		g.eu.admit = func(*dmtv1.Batch) error {
+			return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonTooLarge}, "too large")
+		}
+		g.us.admit = func(*dmtv1.Batch) error {
+			return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: 50}, "busy")
+		}
+		g.set(g.us, false)
+		if err := c.Close(t.Context()); !errors.As(err, new(*UnsentError)) {
+			t.Errorf("Close = %v, want an UnsentError", err)
+		}
+	})
+}
+
+// loseRequests leaves the values that record adds in a batch that is in doubt, but has not reached the cluster.
+func loseRequests(t *testing.T, l *spoolFixture, c *Client, record func()) {
+	t.Helper()
+	c.Recorder("n1", RecorderOptions{}).AddInt("first", 1)
+	flush(t, c)
+
+	l.w.setFaults(func(string, string) fault { return lostRequest })
+	record()
+	time.Sleep(time.Minute)
+}
+
+func TestSetAside_MedianReportsTheValues(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.startWithoutSpool(t)
+		defer clienthook.Of(c).Kill()
+		tracker := c.MedianTracker("m")
+		loseRequests(t, l, c, func() { tracker.AddValue("n1", 1000) })
+		l.f.mu.Lock()
+		l.f.id = "recreated"
+		l.f.mu.Unlock()
+		l.w.setFaults(nil)
+
+		tracker.AddValue("n1", 1)
+		ans, err := tracker.Median(t.Context())
+		if len(ans.Results) != 1 {
+			t.Errorf("Median = %v, want a result", ans)
+		}
+		checkUnsent(t, "Median", err, 1)
+		checkUnsent(t, "Err", tracker.Err(), 1)
+		checkUnsent(t, "Close", tracker.Close(), 1)
+	})
+}
+
+// The batch for the old cluster fails one run, which reports its loss after a week.
+func TestSetAside_DailyJobOutlivesItsCluster(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.start(t, Options{Logger: quietLogger})
+		loseRequests(t, l, c, func() { c.Recorder("n1", RecorderOptions{}).AddInt("m", 1) })
+		clienthook.Of(c).Kill()
+		l.f.id = "recreated"
+		l.w.setFaults(nil)
+
+		for day := range 9 {
+			c := l.start(t, Options{Logger: quietLogger})
+			c.Recorder("n1", RecorderOptions{}).AddInt("job", 1)
+			err := errors.Join(c.Flush(t.Context()), c.Close(t.Context()))
+			if (err != nil) != (day == 7) || errors.As(err, new(*UnsentError)) {
+				t.Errorf("day %d: Flush and Close = %v, want only a loss on day 7", day, err)
+			}
+			time.Sleep(24 * time.Hour)
+		}
+		checkSpoolEmpty(t, l.dir)
+	})
+}
+
+func TestSetAside_IdleTimeDoesNotAgeABatch(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		c := l.start(t, Options{Logger: quietLogger, SpoolAge: time.Hour})
+		defer clienthook.Of(c).Kill()
+		rec := c.Recorder("n1", RecorderOptions{})
+		loseRequests(t, l, c, func() {
+			time.Sleep(2 * time.Hour)
+			rec.AddInt("m", 1)
+		})
+		g.set(g.us, true)
+		l.w.setFaults(nil)
+		rec.AddInt("new", 1)
+		time.Sleep(2 * time.Minute)
+
+		if dropped := c.Stats().Dropped; dropped > 0 {
+			t.Errorf("%d values are dropped after 3 minutes, want 0", dropped)
+		}
+	})
+}
+
+// checkMemoryIsBounded records ten series for the given number of buckets. It expects at most three times the memory limit.
+func checkMemoryIsBounded(t *testing.T, c *Client, buckets int) {
+	t.Helper()
+	rec := c.Recorder("n1", RecorderOptions{})
+	for range buckets {
+		for i := range 10 {
+			rec.AddInt(fmt.Sprint("m", i), 1)
+		}
+		time.Sleep(10 * time.Second)
+	}
+
+	if pending, limit := c.Stats().PendingBytes, 3*c.options.MaxPendingBytes; pending > limit {
+		t.Errorf("%d bytes are pending, want at most %d", pending, limit)
+	}
+}
+
+func TestSetAside_MemoryIsBoundedIfGatewaysDisagree(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		g.statusOf = g.eu
+		g.set(g.us, true)
+		c := (&spoolFixture{f: l.f, w: l.w}).start(t, Options{Logger: quietLogger, MaxPendingBytes: 10000})
+		defer clienthook.Of(c).Kill()
+		checkMemoryIsBounded(t, c, 60)
 	})
 }

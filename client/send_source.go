@@ -43,6 +43,7 @@ type sourceState struct {
 	// one group per flush, oldest first, that counts its unacknowledged deltas; new deltas join the
 	// last group
 	flushWaitGroups  []*flushWaitGroup
+	parked           parkedDeltas
 	allLosses        lostValueTotals
 	unreportedLosses *lostValueTotals // losses that no Flush has returned yet; may be nil
 	// the recorder or tracker is closed, so the sender forgets it once all its deltas are
@@ -107,7 +108,8 @@ func (src *sourceState) waitGroupsForFlush() []*flushWaitGroup {
 
 // hasPendingDeltas reports whether any delta is neither acknowledged nor lost. The caller holds sender.mu.
 func (src *sourceState) hasPendingDeltas() bool {
-	return slices.ContainsFunc(src.flushWaitGroups, func(g *flushWaitGroup) bool { return g.pendingDeltaCount > 0 })
+	return src.parked.group.pendingDeltaCount > 0 ||
+		slices.ContainsFunc(src.flushWaitGroups, func(g *flushWaitGroup) bool { return g.pendingDeltaCount > 0 })
 }
 
 // recordLoss is recordLossLocally for a loss of which the cluster does not know, and must be told.
