@@ -56,18 +56,21 @@ func (s *sender) commitSpool() error {
 		return s.setSpoolResult(err)
 	}
 
-	wasRewrite, err := s.writeChanges()
-	if err != nil && !wasRewrite {
-		_, err = s.writeChanges() // a new file has no unused pages, so it may still fit
+	c, err := s.writeChanges(true)
+	if err != nil && !c.isRewrite {
+		c, err = s.writeChanges(true) // a new file has no unused pages, so it may still fit
+	}
+	if err == nil && c.isPartial {
+		_, err = s.writeChanges(false)
 	}
 	return s.setSpoolResult(err)
 }
 
-// writeChanges makes one attempt at a commit. After an error, the next attempt rewrites the file.
+// writeChanges makes one attempt at a commit. After an error or a partial commit, the next attempt rewrites the file.
 // The caller holds commitMu.
-func (s *sender) writeChanges() (wasRewrite bool, err error) {
+func (s *sender) writeChanges(mayBePartial bool) (c *spoolCommit, err error) {
 	s.mu.Lock()
-	c := s.beginCommit()
+	c = s.beginCommit(mayBePartial)
 	s.mu.Unlock()
 
 	changed := false
@@ -80,7 +83,7 @@ func (s *sender) writeChanges() (wasRewrite bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.finishCommit(c, changed, err)
-	return c.isRewrite, err
+	return c, err
 }
 
 // setSpoolResult records the result of a commit, and resumes the sends that waited for it. It returns err.
@@ -180,6 +183,7 @@ func (s *sender) syncSpool(ctx context.Context) error {
 // copying them, because it may cover the whole backlog.
 type spoolCommit struct {
 	isRewrite    bool // replace the whole file instead of updating it
+	isPartial    bool // the new file gets no deltas that the old one lacks
 	keysToRemove [][]byte
 	batches      []*batch
 	batchRecords []*record.Batch // one for each batch
@@ -215,7 +219,7 @@ func (s *sender) recordsOf(c *spoolCommit) iter.Seq[record.Record] {
 }
 
 // beginCommit collects the changes since the last commit. The caller holds sender.mu.
-func (s *sender) beginCommit() *spoolCommit {
+func (s *sender) beginCommit(mayBePartial bool) *spoolCommit {
 	sp := s.spool
 	c := &spoolCommit{
 		isRewrite:    sp.needsRewrite,
@@ -225,6 +229,10 @@ func (s *sender) beginCommit() *spoolCommit {
 		shiftSeconds: make(map[*delta]int64),
 	}
 
+	// A commit that fails after it has changed the file freezes its deltas. If every commit does, as when the directory
+	// cannot be synced, nothing would be left to merge or drop. So first try without the new deltas.
+	c.isPartial = mayBePartial && sp.isUncertain && s.queue.pendingBytes > s.memoryLimit() && s.ctx.Err() == nil
+
 	deltas := slices.Values(sp.newDeltas)
 	if c.isRewrite {
 		deltas = s.unbatchedDeltas()
@@ -232,7 +240,7 @@ func (s *sender) beginCommit() *spoolCommit {
 	}
 	for d := range deltas {
 		// During Close, the queue also has the deltas of unfinished batches. A requeued delta can be listed twice.
-		if !d.needsRecord || d.isBeingWritten {
+		if !d.needsRecord || d.isBeingWritten || c.isPartial && !d.mayBeInSpool {
 			continue
 		}
 		d.spoolID = sp.nextDeltaID
@@ -252,7 +260,7 @@ func (s *sender) beginCommit() *spoolCommit {
 		}
 	}
 
-	sp.resetChanges(false)
+	sp.resetChanges(c.isPartial)
 	sp.commit = c
 	sp.frozenBytes = s.queue.pendingBytes
 	return c

@@ -705,3 +705,43 @@ func TestSpool_NewRecorderDoesNotWaitForACommit(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestSpool_MemoryIsBoundedIfTheDirectoryCannotBeSynced(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l := newSpoolFixture(t)
+		c := l.start(t, Options{Logger: quietLogger, MaxPendingBytes: 10000})
+		stop := fileops.ObserveSyncs(l.dir, func(path string) error {
+			if strings.HasSuffix(path, ".new") {
+				return nil
+			}
+			return syscall.EIO
+		})
+		t.Cleanup(stop)
+		requireRewrite(c)
+		l.w.setFaults(func(string, string) fault { return lostRequest })
+		checkMemoryIsBounded(t, c, 60)
+
+		// One commit takes the new deltas too, once the disk works.
+		stop()
+		if err := c.Sync(t.Context()); err != nil {
+			t.Fatalf("Sync = %v, want nil", err)
+		}
+		stats := c.Stats()
+		clienthook.Of(c).Kill()
+
+		l.w.setFaults(nil)
+		c = l.start(t, Options{})
+		if got, want := c.Stats().Recovered, stats.Values-stats.Dropped; got != want {
+			t.Errorf("%d values are recovered, want %d", got, want)
+		}
+		mustClose(t, c)
+	})
+}
+
+// requireRewrite makes the next commit of c write a new file.
+func requireRewrite(c *Client) {
+	c.sender.mu.Lock()
+	defer c.sender.mu.Unlock()
+	c.sender.spool.resetChanges(true)
+}
