@@ -97,8 +97,9 @@ func (e *RefusedError) Error() string {
 }
 
 // UnsentError describes the values that were still unacknowledged when Flush or Close ran out of
-// time, or that wait for a former cluster. After Flush, the client keeps sending them. After Client.Close, they remain in the spool if
-// there is one, and are otherwise abandoned. The cluster may have ingested some of them.
+// time, or that wait for a former cluster or a full disk. After Flush, the client keeps sending them. After
+// Client.Close, they remain in the spool if there is one, and are otherwise abandoned. The cluster may have ingested
+// some of them.
 type UnsentError struct {
 	Values  uint64 // number of unacknowledged values
 	Batches uint64 // number of batches of values that were sent but not acknowledged

@@ -343,6 +343,10 @@ func (s *sender) deliverBatch(b *batch) {
 		s.clock.restart()
 	}
 
+	if s.isSpoolStale() && b.mayBeInSpool {
+		s.parkUndrainableDeltas()
+	}
+
 	delete(s.batchesInFlight, b)
 	s.backpressureTimedOut = false
 	close(s.batchDone)

@@ -2,9 +2,9 @@ package client
 
 import "slices"
 
-// A pending delta is parked while it waits for something that may take days, such as a former cluster. No flush waits
-// for it. The next one reports it, and so does Close. Parked deltas of an earlier process fail neither: they are safe
-// in the spool, and every run of a short job would fail for them.
+// A pending delta is parked while it waits for something that may take days: a former cluster, or room on the disk. No
+// flush waits for it. The next one reports it, and so does Close. Parked deltas of an earlier process fail neither: they
+// are safe in the spool, and every run of a short job would fail for them.
 
 // parkedDeltas describes the parked deltas of one source. It is guarded by sender.mu.
 type parkedDeltas struct {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -400,4 +401,83 @@ func TestSetAside_MemoryIsBoundedIfGatewaysDisagree(t *testing.T) {
 		defer clienthook.Of(c).Kill()
 		checkMemoryIsBounded(t, c, 60)
 	})
+}
+
+// The file has four batches that eu has never received. A restart would send them there, so they need a new file.
+func TestDrain_RejectedBatchesOfAFullDiskHoldUpNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		l, g := newFailoverFixture(t)
+		g.set(g.eu, true)
+		c := l.start(t, Options{Logger: quietLogger})
+		rec := c.Recorder("n1", RecorderOptions{})
+		for range 10 {
+			rec.AddInt("m", 1)
+			time.Sleep(20 * time.Second)
+		}
+		makeRoom := l.failRewrites(t, syscall.ENOSPC)
+		requireRewrite(c)
+		time.Sleep(time.Minute)
+
+		g.set(g.us, true)
+		rec.AddInt("new", 1)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+		defer cancel()
+		checkUnsent(t, "Flush", c.Flush(ctx), defaultMaxInFlight)
+		g.checkCounts(t, "new", 0, 1)
+		g.checkCounts(t, "m", 0, 10-defaultMaxInFlight)
+
+		makeRoom()
+		if err := c.Sync(ctx); err != nil {
+			t.Fatalf("Sync = %v, want nil", err)
+		}
+		flush(t, c)
+		g.checkCounts(t, "m", 0, 10)
+		mustClose(t, c)
+		checkSpoolEmpty(t, l.dir)
+	})
+}
+
+// A process drains a full disk while eu refuses connections. After a stop, its marked batch is certainly unsent. After a
+// kill it is in doubt, and the backlog waits with it.
+func TestDrain_MarkedBatchMeetsANewCluster(t *testing.T) {
+	t.Parallel()
+	for _, isKilled := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			l, g := newFailoverFixture(t)
+			l.fillDiskWithBacklog(t, 40)
+			l.w.setFaults(nil)
+			g.set(g.eu, true)
+			c := l.startWithoutSpool(t)
+			c.sender.queue.reducedMaxBatchBytes = 1 // one delta for each batch
+			if err := c.sender.openSpool(l.dir, false); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Minute)
+			if isKilled {
+				clienthook.Of(c).Kill()
+			} else {
+				closeNow(t, c)
+			}
+
+			g.set(g.us, true)
+			c = l.start(t, Options{Logger: quietLogger})
+			c.Recorder("n1", RecorderOptions{}).AddInt("new", 1)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
+			defer cancel()
+			if err := c.Flush(ctx); err != nil {
+				t.Errorf("killed %v: Flush = %v, want nil", isKilled, err)
+			}
+			g.checkCounts(t, "new", 0, 1)
+
+			if isKilled {
+				g.set(g.us, false)
+				time.Sleep(setAsideRetryMax)
+				g.checkCounts(t, "old", 1, 39)
+			} else {
+				g.checkCounts(t, "old", 0, 40)
+			}
+			mustClose(t, c)
+		})
+	}
 }

@@ -100,6 +100,9 @@ func (s *sender) setSpoolResult(err error) error {
 		sp.commitErr, sp.retryDelay = nil, 0
 	}
 
+	if wasUnwritable || err != nil {
+		s.parkUndrainableDeltas()
+	}
 	if s.ctx.Err() == nil { // Close has put the deltas of unfinished batches into the queue
 		s.enforceMemoryLimit()
 	}
@@ -130,7 +133,7 @@ func (s *sender) closeSpool() error {
 	}
 
 	s.drainStaleFile() // the last batch may just have finished
-	return joinErrors(err, s.spool.store.Close())
+	return joinErrors(err, s.retractMark(), s.spool.store.Close())
 }
 
 // spoolError returns the error of the last commit, or nil if it succeeded or there is no spool.

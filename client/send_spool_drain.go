@@ -1,6 +1,7 @@
 package client
 
 import (
+	"fmt"
 	"math"
 	"slices"
 	"time"
@@ -174,11 +175,66 @@ func (s *sender) takeFirstDeltasOfFile() []*delta {
 func (s *sender) storeMark() error {
 	sp := s.spool
 	b := sp.markedBatch
+	sp.mark.Batch = *b.toRecord()
+	sp.mark.Batch.Entries = nil
 	mark := new(sp.mark)
-	mark.Batch = *b.toRecord()
-	mark.Batch.Entries = nil
 
 	err := s.withoutLock(func() error { return sp.store.Mark(mark) })
 	b.isCurrentInSpool = err == nil
 	return err
+}
+
+// retractMark runs at the end of Close. If no attempt can have delivered the deltas of the file's mark, it marks them
+// as never sent. The next process would otherwise hold back the whole file until the cluster of that batch responds.
+func (s *sender) retractMark() error {
+	sp := s.spool
+	sp.commitMu.Lock()
+	defer sp.commitMu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.isSpoolStale() || sp.isDrainBlocked || sp.mark.DeltaCount == 0 {
+		return nil
+	}
+
+	b := sp.markedBatch
+	isFirst := func(d *delta) bool { return d.fileID == sp.mark.FirstDelta }
+	if b != nil && b.maybeIngested || b == nil && !slices.ContainsFunc(s.queue.readyDeltas, isFirst) {
+		return nil
+	}
+
+	mark := new(sp.mark)
+	mark.DeltaCount = 0
+	return s.withoutLock(func() error { return sp.store.Mark(mark) })
+}
+
+// parkUndrainableDeltas parks the deltas that the drain cannot send, because they need room for a new file. It unparks
+// them once they can be sent. The caller holds sender.mu.
+func (s *sender) parkUndrainableDeltas() {
+	sp := s.spool
+	if s.ctx.Err() != nil {
+		return // Close has put the deltas of unfinished batches into the queue
+	}
+
+	reason := fmt.Errorf("they wait in the spool until the disk has room: %w", sp.commitErr)
+	update := func(d *delta, isUndrainable bool) {
+		if isUndrainable && s.isSpoolStale() && !sp.isUncertain && d.mayBeInSpool {
+			s.parkDelta(d, reason)
+		} else {
+			s.unparkDelta(d)
+		}
+	}
+
+	// The file has one mark, which covers neither the values of a batch record nor its rejection.
+	isMarkTaken := s.queue.setAsideBatches[sp.markedBatch] != nil
+	for _, d := range s.queue.readyDeltas {
+		update(d, d.fileID == 0 || isMarkTaken)
+	}
+	for _, b := range s.queue.batchesToResend {
+		if s.queue.setAsideBatches[b] != nil {
+			continue
+		}
+		for _, d := range b.deltas {
+			update(d, b.wasRejected && !b.isCurrentInSpool && b != sp.markedBatch)
+		}
+	}
 }
