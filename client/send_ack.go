@@ -91,14 +91,19 @@ func (s *sender) handleRejectedBatch(b *batch, cause error) {
 			s.resendUnderDerivedID(b, cause)
 			return
 		}
-		s.requeueUnderNewProducer(b, decision, cause)
-		return
+		if decision.reason != api.ReasonClusterID || !b.maybeIngested || len(b.deltas) == 0 {
+			s.requeueUnderNewProducer(b, decision, cause)
+			return
+		}
+
+		// A gateway takes the empty batch to the former cluster, whose response tells whether it has b.
+		s.replaceProducer(b, decision, cause)
 	}
 
 	if len(b.deltas) == 0 {
 		b.losses = nil // the report itself is the cause, and would be rejected again
 	}
-	if s.spoolRejection(b) {
+	if b.wasRejected || s.spoolRejection(b) {
 		s.sendEmptyBatch(b, decision, cause)
 	}
 }
@@ -116,13 +121,13 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 	b.maybeIngested = maybeIngested && err != nil
 
 	switch {
-	case err == nil && cause == nil:
+	case err == nil && (cause == nil || decision.reason == api.ReasonClusterID):
 		s.dropOrRequeueDeltas(b, nil, decision, nil)
 	case err == nil:
 		s.requeueValidDeltas(b, decision, cause)
 	case errors.Is(err, errOutcomeUnknown):
 		s.requeueOnClose(b)
-	case cause == nil:
+	case cause == nil && classifyError(err).reason != api.ReasonClusterID:
 		// The cluster may accept b. Only its response to b tells an earlier attempt from the batch of
 		// a copy of this process, and has the number of rejected entries.
 		s.sendBatch(b)
@@ -142,11 +147,10 @@ func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause
 	s.replaceProducer(b, decision, cause)
 
 	switch {
-	case !b.maybeIngested && (len(b.deltas) == 0 || b.deltas[0].sendCount < maxSendsPerDelta):
+	case !b.maybeIngested && (len(b.deltas) == 0 || b.deltas[0].sendCount < maxSendsPerDelta || s.hasWaitedLong(b)):
 		s.dropOrRequeueDeltas(b, nil, decision, nil)
 	case decision.reason == api.ReasonClusterID && len(b.deltas) > 0:
-		// Without any doubt, b has alternated between gateways that write to different clusters. It now stays with one.
-		b.maybeIngested = true
+		// Without any doubt, b has alternated between gateways that write to different clusters. It now waits for one.
 		s.setAside(b, cause)
 	default:
 		s.dropOrRequeueDeltas(b, b.deltas, decision, cause)

@@ -6,12 +6,12 @@ import (
 )
 
 // The client's addresses may come to lead to another cluster, as when a gateway gets a new --write-to. A batch that
-// the former cluster may have ingested cannot go to the new one. It is set aside instead: it holds up neither flushes
-// nor other batches, and is retried until its own cluster responds.
+// the former cluster may have ingested cannot go to the new one, until the former has accepted an empty batch in its
+// place. While that cluster does not respond, the batch is set aside: it holds up neither flushes nor other batches.
 
 const (
 	// The delay between two attempts is a quarter of the time since the batch was set aside, within these bounds. A
-	// smaller maximum uploads the batch more often in vain, and a larger one delivers it later.
+	// smaller maximum sends more requests in vain, and a larger one delivers it later.
 	setAsideRetryMin = time.Second
 	setAsideRetryMax = 5 * time.Minute
 )
@@ -53,6 +53,14 @@ func (s *sender) setAside(b *batch, cause error) {
 func (s *sender) isBatchDue(b *batch) bool {
 	state := s.queue.setAsideBatches[b]
 	return (state == nil || !time.Now().Before(state.retryAt)) && s.isBatchSendable(b)
+}
+
+// hasWaitedLong reports whether b was set aside more than setAsideRetryMax ago.
+func (s *sender) hasWaitedLong(b *batch) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	state := s.queue.setAsideBatches[b]
+	return state != nil && time.Since(state.since) > setAsideRetryMax
 }
 
 // hasWaitedInVain reports whether b was set aside, and is now too old for its cluster to recognise it. The clocks of

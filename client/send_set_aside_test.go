@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -16,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -64,7 +67,8 @@ func (g *failoverGateway) Ingest(ctx context.Context, r *dmtv1.IngestRequest) (*
 	if g.writeTo == g.eu && g.isEUDown {
 		return nil, api.Error(connect.CodeUnavailable, api.Detail(api.ReasonClusterUnavailable, api.FieldConnection, "eu"), "refused")
 	}
-	if api.RequestHeader(ctx).Get(api.InDoubtHeader) != "" && r.GetBatches()[0].GetClusterId() == g.eu.id {
+	b := r.GetBatches()[0]
+	if api.RequestHeader(ctx).Get(api.InDoubtHeader) != "" && b.GetClusterId() == g.eu.id && len(b.GetEntries()) == 0 {
 		if !g.isEUDown {
 			return g.eu.Ingest(ctx, r)
 		}
@@ -191,19 +195,96 @@ func TestSetAside_BatchIsGivenUpAfterAWeekOfTheClusters(t *testing.T) {
 	})
 }
 
-// Behind a load balancer, the status may always come from a gateway that writes to another cluster.
+// Behind a load balancer, the status may always come from a gateway that writes to another cluster. The batch arrives
+// once a retry reaches that gateway, or once the gateways agree.
 func TestSetAside_BatchStopsAlternatingBetweenGateways(t *testing.T) {
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		l, g := newFailoverFixture(t)
-		g.statusOf, g.writeTo = g.eu, g.us
-		c := l.start(t, Options{Logger: quietLogger})
-		c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
-		time.Sleep(5 * time.Minute)
+	for _, inEU := range []uint64{0, 1} {
+		synctest.Test(t, func(t *testing.T) {
+			l, g := newFailoverFixture(t)
+			g.statusOf, g.writeTo = g.eu, g.us
+			c := l.start(t, Options{Logger: quietLogger})
+			c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+			time.Sleep(2 * time.Minute)
 
-		mustClose(t, c)
-		g.checkCounts(t, "m", 1, 0)
-	})
+			g.mu.Lock()
+			g.statusOf = nil
+			g.mu.Unlock()
+			if inEU > 0 {
+				g.set(g.eu, false)
+			}
+			time.Sleep(2 * setAsideRetryMax)
+
+			mustClose(t, c)
+			g.checkCounts(t, "m", inEU, 1-inEU)
+		})
+	}
+}
+
+// Seeds decide when responses and requests are lost, eu fails, the gateway changes its cluster, the disk is full, and the
+// process is killed or closed.
+func TestSetAside_CountsEachValueOnceThroughFailovers(t *testing.T) {
+	t.Parallel()
+	first := testenv.Seed(t)
+	for i := range uint64(testenv.Rounds(3, 100)) {
+		synctest.Test(t, func(t *testing.T) {
+			random := rand.New(rand.NewPCG(first+i, 0))
+			l, g := newFailoverFixture(t)
+			c := l.start(t, Options{Logger: quietLogger})
+			var makeRoom func()
+			var spooled []string
+			for step := range 40 {
+				metric := fmt.Sprint("m", step)
+				c.Recorder("n1", RecorderOptions{}).AddInt(metric, 1)
+				if c.Sync(t.Context()) == nil {
+					spooled = append(spooled, metric)
+				}
+
+				switch random.IntN(7) {
+				case 0, 1:
+					g.set([]*fakeCluster{g.eu, g.us}[random.IntN(2)], random.IntN(2) == 0)
+				case 2:
+					f := []fault{lostRequest, lostResponse}[random.IntN(2)]
+					l.w.setFaults(func(string, string) fault { return f })
+				case 3:
+					l.w.setFaults(nil)
+				case 4:
+					if makeRoom != nil {
+						makeRoom()
+						makeRoom = nil
+						break
+					}
+					makeRoom = l.failRewrites(t, syscall.ENOSPC)
+					requireRewrite(c)
+				case 5:
+					clienthook.Of(c).Kill()
+					c = l.start(t, Options{Logger: quietLogger})
+				case 6:
+					closeNow(t, c)
+					c = l.start(t, Options{Logger: quietLogger})
+				}
+				time.Sleep(time.Duration(random.IntN(30)) * time.Second)
+			}
+
+			if makeRoom != nil {
+				makeRoom()
+			}
+			l.w.setFaults(nil)
+			for _, cluster := range []*fakeCluster{g.eu, g.us} {
+				g.set(cluster, false)
+				time.Sleep(2 * setAsideRetryMax)
+			}
+			mustClose(t, c)
+
+			for step := range 40 {
+				metric := fmt.Sprint("m", step)
+				n := g.eu.valueCount(metric) + g.us.valueCount(metric)
+				if n > 1 || n == 0 && slices.Contains(spooled, metric) {
+					t.Errorf("seed %d: %s counts %d times, want once", first+i, metric, n)
+				}
+			}
+		})
+	}
 }
 
 // No attempt has reached eu, so the next process need not wait for it.
@@ -266,7 +347,7 @@ func TestSetAside_ClientFlushReportsAClosedRecorder(t *testing.T) {
 	})
 }
 
-// The former cluster returns for the last attempt and rejects the batch, and the new one is busy.
+// The former cluster returns for the last attempt and lacks the batch, and the new one is busy.
 func TestSetAside_CloseReportsRequeuedValues(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -281,9 +362,6 @@ func TestSetAside_CloseReportsRequeuedValues(t *testing.T) {
 		l.w.setFaults(nil)
 		time.Sleep(time.Hour)
 
-		g.eu.admit = func(*dmtv1.Batch) error {
-			return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonTooLarge}, "too large")
-		}
 		g.us.admit = func(*dmtv1.Batch) error {
 			return api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonOverload, RetryAfterMs: 50}, "busy")
 		}
@@ -473,10 +551,8 @@ func TestDrain_MarkedBatchMeetsANewCluster(t *testing.T) {
 			if isKilled {
 				g.set(g.us, false)
 				time.Sleep(setAsideRetryMax)
-				g.checkCounts(t, "old", 1, 39)
-			} else {
-				g.checkCounts(t, "old", 0, 40)
 			}
+			g.checkCounts(t, "old", 0, 40)
 			mustClose(t, c)
 		})
 	}

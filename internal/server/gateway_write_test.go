@@ -198,8 +198,8 @@ func TestGateway_OTLPErrorsAreStatusMessages(t *testing.T) {
 	})
 }
 
-// A gateway that writes to us gets batches for eu. It forwards only those that eu may have already.
-func TestGateway_BatchInDoubtGoesToItsCluster(t *testing.T) {
+// A gateway that writes to us gets batches for eu. It forwards only the empty ones that ask whether eu has a number.
+func TestGateway_OnlyAnEmptyBatchGoesToAFormerCluster(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		us, eu := startCluster(t, 1), startCluster(t, 3)
@@ -207,33 +207,42 @@ func TestGateway_BatchInDoubtGoesToItsCluster(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ingest := func(g *server.Gateway, isInDoubt bool, value int64) error {
+		ingest := func(g *server.Gateway, isInDoubt bool, b *dmtv1.Batch, losses ...*dmtv1.LossReport) error {
 			ctx := t.Context()
 			if isInDoubt {
 				ctx = api.WithHeader(ctx, http.Header{api.InDoubtHeader: {"1"}})
 			}
-			b := batchOf(1, 1, entry(t, "lat", "a", value))
 			b.ClusterId = status.GetClusterId()
-			_, err := dial(t, g.Addr()).tracker().Ingest(ctx, ingestRequest(b))
+			req := ingestRequest(b)
+			req.Losses = losses
+			_, err := dial(t, g.Addr()).tracker().Ingest(ctx, req)
 			return err
 		}
+		value := entry(t, "lat", "a", 1)
+		former := startGateway(t, nil, eu)
+		wantReason(t, ingest(former, false, batchOf(1, 1, value)), "", "")
 
 		g := startGateway(t, nil, us, eu)
-		wantReason(t, ingest(g, false, 1), api.ReasonClusterID, "")
-		wantReason(t, ingest(startGateway(t, nil, us), true, 1), api.ReasonClusterID, "")
-		wantReason(t, ingest(g, true, 1), "", "")
-		wantReason(t, ingest(g, true, 2), api.ReasonConflict, "")
+		wantReason(t, ingest(g, true, batchOf(1, 2, value)), api.ReasonClusterID, "")
+		wantReason(t, ingest(g, true, batchOf(1, 2), &dmtv1.LossReport{Reason: "age", Values: 1}), api.ReasonClusterID, "")
+		wantReason(t, ingest(g, false, batchOf(1, 2)), api.ReasonClusterID, "")
+		wantReason(t, ingest(startGateway(t, nil, us), true, batchOf(1, 2)), api.ReasonClusterID, "")
+
+		// eu has the first batch, and will never take the second.
+		wantReason(t, ingest(g, true, batchOf(1, 1)), api.ReasonConflict, "")
+		wantReason(t, ingest(g, true, batchOf(1, 2)), "", "")
+		wantReason(t, ingest(former, false, batchOf(1, 2, value)), api.ReasonConflict, "")
 		wantCount(t, g.Addr(), "lat", 1)
 
 		// Neither a cluster without a leader nor one that is down makes the client retry at once.
 		eu.Kill(0)
 		eu.Kill(1)
-		wantReason(t, ingest(g, true, 1), api.ReasonClusterID, "")
+		wantReason(t, ingest(g, true, batchOf(1, 2)), api.ReasonClusterID, "")
 		eu.Kill(2)
-		wantReason(t, ingest(g, true, 1), api.ReasonClusterID, "")
+		wantReason(t, ingest(g, true, batchOf(1, 2)), api.ReasonClusterID, "")
 
 		g = startGateway(t, func(o *server.GatewayOptions) { o.Clusters[0].Addresses = []string{"127.0.0.1:1"} }, eu)
-		detail, _ := api.FromError(ingest(g, false, 1))
+		detail, _ := api.FromError(ingest(g, false, batchOf(1, 2)))
 		if detail.GetReason() != api.ReasonClusterUnavailable || detail.GetField() != api.FieldConnection {
 			t.Errorf("Ingest without a connection = %v, want the field %q", detail, api.FieldConnection)
 		}

@@ -12,12 +12,18 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 )
 
-// isForFormerCluster reports whether req has api.InDoubtHeader, and names another cluster than the one that receives
-// the writes. If that one does not identify itself, the write reports the cause.
+// isForFormerCluster reports whether req has api.InDoubtHeader and one empty batch, which names another cluster than the
+// one that receives the writes. If that one does not identify itself, the write reports the cause.
 func (g *Clusters) isForFormerCluster(ctx context.Context, req *dmtv1.IngestRequest) bool {
 	if g.writeTo == nil || len(req.GetBatches()) != 1 || api.RequestHeader(ctx).Get(api.InDoubtHeader) == "" {
 		return false
 	}
+
+	// Any writer can set the header, so it must not take values or losses past --write-to.
+	if len(req.GetBatches()[0].GetEntries()) > 0 || len(req.GetLosses()) > 0 {
+		return false
+	}
+
 	id := req.GetBatches()[0].GetClusterId()
 	if id == "" {
 		return false
@@ -36,7 +42,7 @@ func (g *Clusters) fetchID(ctx context.Context, c *cluster) string {
 	return res.GetClusterId()
 }
 
-// ingestInFormerCluster forwards a request with one batch to the cluster that the batch names.
+// ingestInFormerCluster forwards a request with one empty batch to the cluster that the batch names.
 func (g *Clusters) ingestInFormerCluster(ctx context.Context, req *dmtv1.IngestRequest) (*dmtv1.IngestResponse, error) {
 	id := req.GetBatches()[0].GetClusterId()
 	unreachable := func(cause any) error {
@@ -61,10 +67,6 @@ func (g *Clusters) ingestInFormerCluster(ctx context.Context, req *dmtv1.IngestR
 	switch connect.CodeOf(err) {
 	case connect.CodeInvalidArgument, connect.CodeOutOfRange, connect.CodeFailedPrecondition, connect.CodeAlreadyExists:
 		return nil, c.writeError(err)
-	case connect.CodeResourceExhausted:
-		if detail, _ := api.FromError(err); detail.GetReason() == api.ReasonTooLarge {
-			return nil, c.writeError(err)
-		}
 	}
 	return nil, unreachable(err)
 }
