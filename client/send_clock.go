@@ -88,7 +88,7 @@ func (s *sender) observeClock(sent clockReading, sample clockSample) bool {
 	c.ahead = sample.measureSkew(now)
 	residual := sample.measureSkew(now.Add(c.offset))
 
-	// A clock that nobody sets can lose time, as in a paused virtual machine, but it cannot gain much.
+	// Without a step, a clock can lose time, as in a paused virtual machine, but it cannot gain much.
 	hasClusterLostTime := c.isKnown && residual > time.Since(c.fittedAt)/driftDivisor+2*api.MaxClockSkew
 
 	// A slow response can fit both times, and then changes nothing.
@@ -104,7 +104,7 @@ func (s *sender) observeClock(sent clockReading, sample clockSample) bool {
 	case sample.isAgreed && !hasClusterLostTime:
 		c.offset = roundToBuckets(c.offset - residual)
 	default:
-		return true // nobody knows which clock is right
+		return true // either clock may be the wrong one
 	}
 
 	c.fittedAt = time.Now()

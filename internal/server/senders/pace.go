@@ -34,7 +34,7 @@ func WithPacing(next http.Handler) http.Handler {
 	})
 }
 
-// Pace limits the response to a refresh, for which nobody waits, to a rate that leaves a narrow link usable.
+// Pace limits the response to a background refresh to a rate that leaves a narrow link usable.
 func Pace(ctx context.Context) {
 	if w, ok := ctx.Value(pacedWriterKey{}).(*pacedWriter); ok {
 		w.isPaced = true

@@ -56,7 +56,7 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 	}
 }
 
-// describeMislabelledExport returns a clause for the error if a payload is not what its headers declare, or else "".
+// describeMislabelledExport returns a clause for the error if a payload contradicts its headers, or else "".
 func describeMislabelledExport(p Payload) string {
 	switch {
 	case bytes.HasPrefix(p.Body, []byte("\x1f\x8b")):

@@ -106,7 +106,7 @@ func (w *proofWorld) truncate() {
 	}
 }
 
-// remains compares a directory with the cluster, and describes what only the directory has.
+// remains compares a directory with the cluster, and describes the data that only the directory has.
 func (w *salvageWorld) remains(c Cluster) string {
 	t := w.t
 	t.Helper()
@@ -161,7 +161,7 @@ func (w *salvageWorld) remains(c Cluster) string {
 	return strings.Join(found, ", ")
 }
 
-// Each case changes the two forks of a proofWorld, and names what a salvage must leave behind.
+// Each case changes the two forks of a proofWorld, and names the data that a salvage must leave behind.
 func TestProve_FindsWhatRemains(t *testing.T) {
 	t.Parallel()
 	f := func(name, want string, change func(w *proofWorld)) {
