@@ -2,7 +2,7 @@ package client
 
 import (
 	"iter"
-	"math"
+	"maps"
 	"slices"
 	"time"
 )
@@ -69,29 +69,51 @@ func (s *sender) dateWaitingDeltas() {
 	offset := s.nodeClock.offset
 	s.shiftDeltas(undated, offset, s.nodeClock.datingByOffset())
 
-	// The clock may have been different before the restart, so the offset says nothing about recovered values. But
-	// they cannot be from the future. If they are, the latest possible time is the best guess.
-	newest := int64(math.MinInt64)
-	for d := range s.listUncertainDeltas(recovered) {
-		newest = max(newest, int64(d.createdUnix))
-	}
+	// The clock may have been different before the restart, so recovered values move only if their time is impossible.
+	now := s.now().Add(offset)
+	isFuture := func(unix int64) bool { return unix > now.Unix()+bucketSeconds }
+	isAncient := func(unix int64) bool { return predatesDmt(unix, now) }
 
-	var shift time.Duration
-	if now := s.now().Add(offset); newest > now.Unix()+bucketSeconds {
-		shift = min(offset, now.Sub(time.Unix(newest, 0)))
+	for _, isImpossible := range []func(int64) bool{isFuture, isAncient} {
+		deltas := s.listUncertainDeltas(recovered)
+		maps.DeleteFunc(deltas, func(d *delta, _ struct{}) bool { return !isImpossible(int64(d.createdUnix)) })
+
+		var newest time.Time
+		for d := range deltas {
+			newest = time.Unix(max(newest.Unix(), int64(d.createdUnix)), 0)
+		}
+
+		// Unless the clock still has the same error, the latest possible time is the best guess.
+		shift := offset
+		if moved := newest.Add(offset).Unix(); isFuture(moved) || isAncient(moved) {
+			shift = now.Sub(newest)
+		}
+		s.shiftEach(deltas, shift, dated)
 	}
-	s.shiftDeltas(recovered, shift, dated)
+	s.shiftDeltas(recovered, 0, dated)
+}
+
+// predatesDmt reports whether a spool's time is before the first release, as that of a clock that starts in 1970 or
+// 2000. It is false if the present is that early too.
+func predatesDmt(unix int64, present time.Time) bool {
+	const firstYear = 2026
+	return time.Unix(unix, 0).Year() < firstYear && present.Year() >= firstYear
 }
 
 // shiftDeltas moves the pending deltas with the dating from in time, and gives them the dating to. A batch keeps
 // its bytes, and so becomes misdated. The caller holds sender.mu.
 func (s *sender) shiftDeltas(from dating, by time.Duration, to dating) {
+	s.shiftEach(s.listUncertainDeltas(from), by, to)
+}
+
+func (s *sender) shiftEach(deltas map[*delta]struct{}, by time.Duration, to dating) {
 	seconds := int64(roundToBuckets(by) / time.Second)
-	for d := range s.listUncertainDeltas(from) {
+	for d := range deltas {
 		d.dating = to
 		if seconds == 0 {
 			continue
 		}
+
 		s.spoolShift(d, seconds)
 		d.bucketStart += seconds
 		if to == undated {

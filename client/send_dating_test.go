@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,6 +30,7 @@ type datingTest struct {
 func runDatingTest(t *testing.T, name string, voters int, body func(*datingTest)) {
 	t.Run(fmt.Sprintf("%s, %d voters", name, voters), func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
+			time.Sleep(time.Until(time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)))
 			d := &datingTest{T: t, spoolFixture: newSpoolFixture(t), want: make(map[int64]uint64)}
 			f := d.f
 			f.agreesOnTime = voters >= 3
@@ -212,12 +214,14 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 			d.setClock(0)
 		})
 	}
-	runDatingTest(t, "ahead, and restarted in an outage", 3, func(d *datingTest) {
-		d.setOutage(true)
-		d.boot(time.Hour)
-		d.record()
-		d.boot(time.Hour)
-	})
+	for _, wrongBy := range []time.Duration{-25 * year, time.Hour} {
+		runDatingTest(t, fmt.Sprint("restarted in an outage, wrong by ", wrongBy), 3, func(d *datingTest) {
+			d.setOutage(true)
+			d.boot(wrongBy)
+			d.record()
+			d.boot(wrongBy)
+		})
+	}
 	runDatingTest(t, "ahead until the third voter returns", 1, func(d *datingTest) {
 		d.boot(time.Hour)
 		d.record()
@@ -260,28 +264,40 @@ func TestDating_ALongBacklogWaitsWhole(t *testing.T) {
 	})
 }
 
-// The time between the two processes is unknown, so the values move to just before the restart.
-func TestDating_SpoolFromTheFuture(t *testing.T) {
-	for _, isDown := range []bool{false, true} {
-		runDatingTest(t, fmt.Sprint("outage ", isDown), 1, func(d *datingTest) {
-			d.setOutage(isDown)
-			d.boot(24 * time.Hour)
-			d.record()
-			d.setOutage(false)
-			d.boot(0)
-			flush(d, d.client)
-
-			now := bucketStartOf(time.Now())
-			clear(d.want)
-			for r, s := range d.f.rows {
-				if r.start >= now-90 && r.start <= now {
-					d.want[r.start] = s.Count()
+// The time between the two processes is unknown, so values with an impossible time move to just before the restart.
+// The others stay.
+func TestDating_SpoolWithImpossibleTimes(t *testing.T) {
+	for _, wrongBy := range []time.Duration{24 * time.Hour, -25 * 365 * 24 * time.Hour} {
+		for _, isDown := range []bool{false, true} {
+			runDatingTest(t, fmt.Sprint("wrong by ", wrongBy, ", outage ", isDown), 1, func(d *datingTest) {
+				d.boot(0)
+				d.record()
+				d.setOutage(isDown)
+				for range 4 {
+					d.record() // the later buckets wait for a free batch
 				}
-			}
-			if len(d.want) != 3 {
-				d.Errorf("buckets of the last 90 s = %v, want 3", d.want)
-			}
-		})
+				want := maps.Clone(d.want)
+
+				d.setClock(wrongBy)
+				d.record()
+				d.boot(0)
+				d.setOutage(false)
+				flush(d, d.client)
+
+				now := bucketStartOf(time.Now())
+				moved := 0
+				for r := range d.f.rows {
+					if r.start >= now-100 && r.start <= now {
+						want[r.start] = 1
+						moved++
+					}
+				}
+				if moved != 3 {
+					d.Errorf("%d buckets in the last 100 s, want 3", moved)
+				}
+				d.want = want
+			})
+		}
 	}
 }
 
