@@ -213,7 +213,7 @@ func (s *sender) buildClockReport(b *batch) *dmtv1.ClockReport {
 			if start.After(latest) && (b.isMisdated(i) || d.dating == recovered) {
 				latest = start
 			}
-			if start.Before(earliest) && (b.isMisdated(i) || d.dating == recovered && predatesDmt(start.Unix(), present)) {
+			if start.Before(earliest) && (b.isMisdated(i) || d.dating == recovered && predatesDmt(int64(d.createdUnix), present)) {
 				earliest = start
 			}
 		}

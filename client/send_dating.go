@@ -17,7 +17,7 @@ const (
 	corrected
 	// undated values have the time of the node's wall clock, whose offset is not known yet.
 	undated
-	// recovered values come from the spool, and seem to have the time of an earlier process's wall clock.
+	// recovered values come from the spool, and may have the time of an earlier process's wall clock.
 	recovered
 )
 
@@ -54,11 +54,10 @@ func (c *nodeClock) datingByOffset() dating {
 	return corrected
 }
 
-// guessDating classifies a delta from the spool, which does not store whether values had a timestamp.
-func (s *sender) guessDating(d *delta) dating {
-	created := int64(d.createdUnix)
-	delay := created - d.bucketStart - int64(d.widenedBucketSeconds)
-	if d.bucketStart <= created && delay <= 2*bucketSeconds+int64(s.options.FlushEvery/time.Second) {
+// guessDating classifies a delta from the spool, which does not store whether values had a timestamp. Only a timestamp
+// or a correction can be later than the clock that has created the delta.
+func guessDating(d *delta) dating {
+	if d.bucketStart <= int64(d.createdUnix) {
 		return recovered
 	}
 	return dated
@@ -76,7 +75,9 @@ func (s *sender) dateWaitingDeltas() {
 
 	for _, isImpossible := range []func(int64) bool{isFuture, isAncient} {
 		deltas := s.listUncertainDeltas(recovered)
-		maps.DeleteFunc(deltas, func(d *delta, _ struct{}) bool { return !isImpossible(int64(d.createdUnix)) })
+		maps.DeleteFunc(deltas, func(d *delta, _ struct{}) bool {
+			return !isImpossible(d.bucketStart) || !isImpossible(int64(d.createdUnix))
+		})
 
 		var newest time.Time
 		for d := range deltas {

@@ -301,6 +301,34 @@ func TestDating_SpoolWithImpossibleTimes(t *testing.T) {
 	}
 }
 
+// A batch that is built after an outage is much younger than its values. Timestamps that the wrong clock has not
+// provided stay.
+func TestDating_SpooledBatchWithImpossibleTimes(t *testing.T) {
+	for _, wrongBy := range []time.Duration{24 * time.Hour, -25 * 365 * 24 * time.Hour} {
+		runDatingTest(t, fmt.Sprint("wrong by ", wrongBy), 1, func(d *datingTest) {
+			d.setOutage(true)
+			d.boot(wrongBy)
+			stamp := time.Now().Add(-time.Hour)
+			d.client.Recorder("n", RecorderOptions{}).AddIntAt("m", stamp, 1)
+			d.record()
+			d.setOutage(false)
+			time.Sleep(time.Minute)
+			d.boot(0)
+			flush(d, d.client)
+
+			d.want = map[int64]uint64{bucketStartOf(stamp): 1}
+			for r := range d.f.rows {
+				if age := time.Since(time.Unix(r.start, 0)); age >= 0 && age < 3*time.Minute {
+					d.want[r.start] = 1
+				}
+			}
+			if len(d.want) != 4 {
+				d.Errorf("buckets = %v, want the timestamp and 3 of the last minutes", d.want)
+			}
+		})
+	}
+}
+
 func TestDating_MovesNoTimestampAndEachBufferedValue(t *testing.T) {
 	runDatingTest(t, "an hour behind", 3, func(d *datingTest) {
 		d.boot(-time.Hour)

@@ -257,7 +257,7 @@ func (s *sender) recoverSpool(found *spoolContents) {
 	track := func(deltas []*delta) {
 		for _, d := range deltas {
 			s.trackDelta(d, s.recoveredSource.currentFlushWaitGroup())
-			d.dating = s.guessDating(d)
+			d.dating = guessDating(d)
 			sp.frozenBytes += d.memoryBytes()
 			values += d.valueCount
 		}
