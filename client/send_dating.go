@@ -33,11 +33,15 @@ func splitKey(key int64) (int64, dating) {
 	return key - 1, undated
 }
 
-// dateNewDelta corrects the time of a delta that is about to be queued. The caller holds sender.mu.
-func (s *sender) dateNewDelta(d *delta) {
+// dateNewDelta corrects the time of a delta that is about to be queued. step is any step of the clock that has
+// not been handled yet. The caller holds sender.mu.
+func (s *sender) dateNewDelta(d *delta, step time.Duration) {
 	if d.dating != undated {
 		return
 	}
+
+	// Both times must be of the clock before the step, because they move together.
+	d.createdUnix -= uint32(int64(step / time.Second))
 
 	// A Local can hold values from before the clock was set back.
 	d.bucketStart = min(d.bucketStart, bucketStartOf(s.nodeClock.steps.last.wall))

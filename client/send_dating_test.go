@@ -329,6 +329,18 @@ func TestDating_SpooledBatchWithImpossibleTimes(t *testing.T) {
 	}
 }
 
+func TestDating_TheBucketOfAStepSurvivesARestart(t *testing.T) {
+	runDatingTest(t, "set back", 3, func(d *datingTest) {
+		const wrongBy = -25 * 365 * 24 * time.Hour
+		d.setOutage(true)
+		d.boot(0)
+		d.client.Recorder("n", RecorderOptions{}).AddInt("m", 1)
+		d.want[bucketStartOf(time.Now())]++
+		d.setClock(wrongBy)
+		d.boot(wrongBy)
+	})
+}
+
 func TestDating_MovesNoTimestampAndEachBufferedValue(t *testing.T) {
 	runDatingTest(t, "an hour behind", 3, func(d *datingTest) {
 		d.boot(-time.Hour)

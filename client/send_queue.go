@@ -123,7 +123,8 @@ func (s *sender) enqueue(l *deltaList) {
 	defer s.mu.Unlock()
 	a := l.sourceState
 	e := a.currentFlushWaitGroup()
-	now := s.now().Unix()
+	reading := s.readClocks()
+	step := reading.stepSince(s.nodeClock.steps.last)
 	if l.hasLateValues {
 		defer a.mergeDeltasAwaitingFlush(len(a.deltasAwaitingFlush))
 	}
@@ -135,8 +136,8 @@ func (s *sender) enqueue(l *deltaList) {
 		}
 		s.trackDelta(d, e)
 		s.stats.Values += d.valueCount
-		d.createdUnix = uint32(now)
-		s.dateNewDelta(d)
+		d.createdUnix = uint32(reading.wall.Unix())
+		s.dateNewDelta(d, step)
 		s.spoolDelta(d)
 		a.deltasAwaitingFlush = append(a.deltasAwaitingFlush, d)
 		a.bytesAwaitingFlush += d.memoryBytes()
