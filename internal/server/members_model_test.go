@@ -18,6 +18,7 @@ import (
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/encoding/prototext"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -169,6 +170,14 @@ func wantSame[R proto.Message](m *membersModel, req proto.Message, read func(*te
 			for _, name := range []string{"applied_index", "buckets_merged"} {
 				if field := res.ProtoReflect().Descriptor().Fields().ByTextName(name); field != nil {
 					res.ProtoReflect().Clear(field)
+				}
+			}
+
+			// The warning on an unknown label lists the others, and a gateway has one more.
+			if answer, ok := any(res).(*dmtv1.QueryResponse); ok {
+				for _, w := range answer.GetWarnings().GetValues() {
+					text := strings.Replace(w.GetStringValue(), "the labels dmt_cluster, ", "the labels ", 1)
+					w.Kind = &structpb.Value_StringValue{StringValue: text}
 				}
 			}
 		}
