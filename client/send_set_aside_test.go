@@ -141,9 +141,11 @@ func TestSetAside_BatchWaitsForItsClusterAndHoldsUpNothing(t *testing.T) {
 			g.checkCounts(t, "new0", 0, 1)
 
 			time.Sleep(time.Hour)
+			g.mu.Lock()
 			if g.retryCount > 3*60 {
 				t.Errorf("%d attempts in an hour, want a back-off", g.retryCount)
 			}
+			g.mu.Unlock()
 
 			g.set(g.us, false)
 			time.Sleep(setAsideRetryMax + time.Minute)
