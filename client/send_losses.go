@@ -127,9 +127,17 @@ func (s *sender) awaitLossReport(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, maxLossReportWait)
 	defer cancel()
 
+	// A rejected report comes back at once, so only the first attempt is without a pause.
+	retry := time.NewTicker(backoffMin)
+	defer retry.Stop()
+	isDue := true
+
 	for ctx.Err() == nil {
 		s.mu.Lock()
-		s.lossReport.dueAt = time.Time{}
+		if isDue && s.lossReport.entries != nil {
+			s.lossReport.dueAt = time.Time{}
+			isDue = false
+		}
 		s.startQueuedBatches()
 		isDone, batchDone := s.lossReport.entries == nil && len(s.batchesInFlight) == 0, s.batchDone
 		s.mu.Unlock()
@@ -139,6 +147,8 @@ func (s *sender) awaitLossReport(ctx context.Context) {
 
 		select {
 		case <-batchDone:
+		case <-retry.C:
+			isDue = true
 		case <-ctx.Done():
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -558,4 +559,36 @@ func TestDrain_MarkedBatchMeetsANewCluster(t *testing.T) {
 			mustClose(t, c)
 		})
 	}
+}
+
+// The status always comes from a gateway for another cluster, so each batch is rejected at once.
+func TestClose_PausesBeforeItRepeatsALossReport(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const maxStatusCalls = 100
+
+		l, g := newFailoverFixture(t)
+		g.statusOf, g.writeTo = g.eu, g.us
+		c, err := New([]string{"a:1"}, Options{HTTPClient: l.w, Logger: quietLogger})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Recorder("n1", RecorderOptions{}).AddInt("not a name", 1)
+
+		// Without a pause, the time of the test would stand still.
+		var requests atomic.Int64
+		l.w.setFaults(func(string, string) fault {
+			if requests.Add(1) > 20*maxStatusCalls {
+				return lostRequest
+			}
+			return noFault
+		})
+
+		if err := c.Close(t.Context()); !errors.As(err, new(*RefusedError)) {
+			t.Errorf("Close = %v, want the loss", err)
+		}
+		if n := g.eu.statusCalls; n > maxStatusCalls {
+			t.Errorf("Close has requested the status %d times, want at most %d", n, maxStatusCalls)
+		}
+	})
 }
