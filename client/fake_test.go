@@ -44,6 +44,7 @@ type fakeCluster struct {
 	sendSpreadMs uint32
 	statusCalls  int
 	clockLag     time.Duration // how far the log clock is behind the real time
+	logFloor     time.Time     // the log clock stays there while the members' clock is earlier
 	agreesOnTime bool          // three voters agree on the log clock
 	applied      int           // number of applied batches
 	emptyBatches int
@@ -90,6 +91,10 @@ func (f *fakeCluster) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.Stat
 	if f.agreesOnTime {
 		res.WallClock, res.ClockAgreed = res.Clock, new(true)
 	}
+	if res.Clock.AsTime().Before(f.logFloor) {
+		res.WallClock, res.Clock = res.Clock, timestamppb.New(f.logFloor)
+		res.ClockAgreed = nil
+	}
 	return res, nil
 }
 
@@ -99,6 +104,10 @@ func (f *fakeCluster) Ingest(_ context.Context, r *dmtv1.IngestRequest) (*dmtv1.
 	res := &dmtv1.IngestResponse{ClockMs: time.Now().Add(-f.clockLag).UnixMilli(), Precision: uint32(f.precision), ClusterId: f.id}
 	res.SendSpreadMs = f.sendSpreadMs
 	res.ClockAgreed = new(f.agreesOnTime)
+	if time.UnixMilli(res.ClockMs).Before(f.logFloor) {
+		res.WallClockMs, res.ClockMs = new(res.ClockMs), f.logFloor.UnixMilli()
+		res.ClockAgreed = nil
+	}
 	if f.checkRequest != nil {
 		if err := f.checkRequest(r); err != nil {
 			return nil, err

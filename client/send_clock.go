@@ -56,7 +56,11 @@ type clockSample struct {
 	clock    time.Time
 	maxAge   time.Duration // how long ago the cluster may have read it
 	isAgreed bool          // three voters agree on it
+	logClock time.Time     // zero if the sample has none besides clock
 }
+
+// isBehindLog reports whether the sample is earlier than the log clock. One of the two is then wrong.
+func (c clockSample) isBehindLog() bool { return c.logClock.Sub(c.clock) > api.MaxClockSkew }
 
 // measureSkew returns the smallest error of the present time now that explains the sample, or 0 if that is tolerable.
 func (c clockSample) measureSkew(now time.Time) time.Duration {
@@ -95,6 +99,9 @@ func (s *sender) observeClock(sent clockReading, sample clockSample) bool {
 	isVague := c.isKnown && residual == 0 && sample.maxAge > api.MaxClockSkew
 
 	switch {
+	case !c.isKnown && sample.isBehindLog():
+		// After a power cut, the node and the members can share an early time, and the spool would seem to be from the future.
+		return true
 	case c.ahead == 0 && !isVague:
 		if c.offset != 0 {
 			s.shiftDeltas(corrected, -c.offset, dated)
@@ -140,7 +147,7 @@ func (s *sender) observeStatus(sent clockReading, res *dmtv1.StatusResponse) err
 	defer s.mu.Unlock()
 	c := &s.nodeClock
 	hasLeader := res.GetLeaderId() != ""
-	sample := clockSample{clock: res.GetWallClock().AsTime(), isAgreed: res.GetClockAgreed()}
+	sample := clockSample{clock: res.GetWallClock().AsTime(), isAgreed: res.GetClockAgreed(), logClock: res.GetClock().AsTime()}
 	if res.GetWallClock() == nil {
 		sample = clockSample{clock: res.GetClock().AsTime(), maxAge: maxIdleClockLag}
 	}
@@ -157,7 +164,7 @@ func (s *sender) observeStatus(sent clockReading, res *dmtv1.StatusResponse) err
 	} else if c.graceEndsAt.IsZero() {
 		c.graceEndsAt = time.Now().Add(agreementGrace)
 	}
-	mayAgreeSoon := len(res.GetMembers()) >= 3 && (!hasLeader || time.Now().Before(c.graceEndsAt))
+	mayAgreeSoon := len(res.GetMembers()) >= 3 && (!hasLeader || time.Now().Before(c.graceEndsAt) && !sample.isBehindLog())
 	if !c.isKnown && mayAgreeSoon {
 		cause := "the members have not yet agreed on the time"
 		if !hasLeader {
@@ -179,7 +186,7 @@ func (s *sender) observeIngest(sent clockReading, res *dmtv1.IngestResponse) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clock := time.UnixMilli(cmp.Or(res.GetWallClockMs(), res.GetClockMs()))
-	isUsed := s.observeClock(sent, clockSample{clock: clock, isAgreed: res.GetClockAgreed()})
+	isUsed := s.observeClock(sent, clockSample{clock: clock, isAgreed: res.GetClockAgreed(), logClock: time.UnixMilli(res.GetClockMs())})
 
 	c := &s.nodeClock
 	if isUsed && c.ahead != 0 && time.Since(c.warnedAt) > skewWarningInterval {

@@ -35,7 +35,9 @@ func runDatingTest(t *testing.T, name string, voters int, body func(*datingTest)
 			f := d.f
 			f.agreesOnTime = voters >= 3
 			newest := func(now time.Time) int64 { return now.Add(window.MaxFuture).Unix() }
-			isTooNew := func(e *dmtv1.Entry) bool { return e.GetStart() > newest(time.Now().Add(-f.clockLag)) }
+			isTooNew := func(e *dmtv1.Entry) bool {
+				return e.GetStart() > max(newest(time.Now().Add(-f.clockLag)), newest(f.logFloor))
+			}
 
 			isTooOld := func(unix int64) bool { return unix < time.Now().AddDate(-2, 0, 0).Unix() }
 
@@ -296,6 +298,34 @@ func TestDating_SpoolWithImpossibleTimes(t *testing.T) {
 					d.Errorf("%d buckets in the last 100 s, want 3", moved)
 				}
 				d.want = want
+			})
+		}
+	}
+}
+
+// After a power cut, a node and its cluster can start with the same early time. Only the log clock shows that the
+// times in the spool are possible.
+func TestDating_SpoolOutlastsAClusterThatIsBehindToo(t *testing.T) {
+	for _, voters := range []int{1, 3} {
+		for _, wrongBy := range []time.Duration{-time.Hour, -25 * 365 * 24 * time.Hour} {
+			runDatingTest(t, fmt.Sprint("wrong by ", wrongBy), voters, func(d *datingTest) {
+				d.boot(0)
+				d.record()
+				d.setOutage(true)
+				d.f.mu.Lock()
+				d.f.logFloor = time.Now()
+				d.f.mu.Unlock()
+				for range 12 {
+					d.record() // the last buckets are too new for the log clock
+				}
+
+				d.setClusterLag(-wrongBy)
+				d.boot(wrongBy)
+				d.setOutage(false)
+				time.Sleep(time.Minute)
+
+				d.setClusterLag(0)
+				d.setClock(0)
 			})
 		}
 	}
