@@ -146,12 +146,15 @@ func (s *sender) sendEmptyBatch(b *batch, decision retryDecision, cause error) {
 func (s *sender) requeueUnderNewProducer(b *batch, decision retryDecision, cause error) {
 	s.replaceProducer(b, decision, cause)
 
+	isOtherCluster := decision.reason == api.ReasonClusterID && len(b.deltas) > 0
+	hasAttemptsLeft := len(b.deltas) == 0 || b.deltas[0].sendCount < maxSendsPerDelta
+
 	switch {
-	case !b.maybeIngested && (len(b.deltas) == 0 || b.deltas[0].sendCount < maxSendsPerDelta || s.hasWaitedLong(b)):
-		s.dropOrRequeueDeltas(b, nil, decision, nil)
-	case decision.reason == api.ReasonClusterID && len(b.deltas) > 0:
+	case isOtherCluster && (b.maybeIngested || !hasAttemptsLeft || s.hasWaitedBriefly(b)):
 		// Without any doubt, b has alternated between gateways that write to different clusters. It now waits for one.
 		s.setAside(b, cause)
+	case !b.maybeIngested && hasAttemptsLeft:
+		s.dropOrRequeueDeltas(b, nil, decision, nil)
 	default:
 		s.dropOrRequeueDeltas(b, b.deltas, decision, cause)
 	}

@@ -36,6 +36,7 @@ func (s *sender) setAside(b *batch, cause error) {
 		for _, d := range b.deltas {
 			state.memoryBytes += d.memoryBytes()
 			s.parkDelta(d, reason)
+			d.sendCount = 1 // attempts at the wrong cluster are no sign of a bad entry
 		}
 		s.log.Warn("batch waits for a former cluster, which may have counted it", "cluster_id", b.clusterInfo.id, "error", cause)
 	}
@@ -55,12 +56,12 @@ func (s *sender) isBatchDue(b *batch) bool {
 	return (state == nil || !time.Now().Before(state.retryAt)) && s.isBatchSendable(b)
 }
 
-// hasWaitedLong reports whether b was set aside more than setAsideRetryMax ago.
-func (s *sender) hasWaitedLong(b *batch) bool {
+// hasWaitedBriefly reports whether b was set aside, at most setAsideRetryMax ago.
+func (s *sender) hasWaitedBriefly(b *batch) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	state := s.queue.setAsideBatches[b]
-	return state != nil && time.Since(state.since) > setAsideRetryMax
+	return state != nil && time.Since(state.since) <= setAsideRetryMax
 }
 
 // hasWaitedInVain reports whether b was set aside, and is now too old for its cluster to recognise it. The clocks of

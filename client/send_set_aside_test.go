@@ -224,6 +224,38 @@ func TestSetAside_BatchStopsAlternatingBetweenGateways(t *testing.T) {
 	}
 }
 
+// The attempts at the wrong cluster must not use up those that a batch needs to get rid of a bad entry.
+func TestSetAside_AlternatingCostsNoValidEntry(t *testing.T) {
+	t.Parallel()
+	for _, inEU := range []uint64{0, 1} {
+		synctest.Test(t, func(t *testing.T) {
+			l, g := newFailoverFixture(t)
+			g.statusOf, g.writeTo = g.eu, g.us
+			c := l.start(t, Options{Logger: quietLogger})
+			c.Recorder("n1", RecorderOptions{}).AddInt("m", 1)
+			c.Recorder("bad", RecorderOptions{}).AddInt("m", 1)
+			time.Sleep(2 * time.Minute)
+
+			g.mu.Lock()
+			g.statusOf = nil
+			g.writeTo = []*fakeCluster{g.us, g.eu}[inEU]
+			g.writeTo.checkRequest = func(r *dmtv1.IngestRequest) error {
+				if r.GetBatches()[0].GetClusterId() != g.writeTo.id {
+					return nil
+				}
+				return rejectBadNode(r.GetBatches()[0])
+			}
+			g.mu.Unlock()
+			time.Sleep(2 * setAsideRetryMax)
+
+			if err := c.Close(t.Context()); !errors.As(err, new(*RefusedError)) {
+				t.Errorf("Close = %v, want the loss of the bad entry", err)
+			}
+			g.checkCounts(t, "m", inEU, 1-inEU)
+		})
+	}
+}
+
 // Seeds decide when responses and requests are lost, eu fails, the gateway changes its cluster, the disk is full, and the
 // process is killed or closed.
 func TestSetAside_CountsEachValueOnceThroughFailovers(t *testing.T) {
