@@ -128,9 +128,21 @@ func (s *sender) nextBatch() *batch {
 		return nil
 	}
 
+	b := s.newBatchOf(deltas)
+	s.spoolBatch(b)
+	return b
+}
+
+// newBatchOf is newBatch for deltas that countFitting has accepted. The caller holds sender.mu.
+func (s *sender) newBatchOf(deltas []*delta) *batch {
 	b := s.newBatch()
 	b.setDeltas(deltas)
-	s.spoolBatch(b)
+
+	// After a restart, the deltas have the creation time of their batch. It must still show that their clock was wrong.
+	newest := slices.MaxFunc(deltas, func(a, b *delta) int { return cmp.Compare(a.createdUnix, b.createdUnix) })
+	if created := int64(newest.createdUnix); created > b.createdUnix || predatesDmt(created, s.now()) {
+		b.createdUnix = created
+	}
 	return b
 }
 
@@ -190,7 +202,7 @@ func (s *sender) takeSendableDeltas() []*delta {
 func (s *sender) countFitting(deltas []*delta, isEligible func(*delta) bool) int {
 	roomBytes := min(s.batchLimitBytes(), s.batchRoomBytes())
 	for i, d := range deltas {
-		if i == maxBatchEntries || !isEligible(d) {
+		if i == maxBatchEntries || !isEligible(d) || d.hasEarlyClock() != deltas[0].hasEarlyClock() {
 			return i
 		}
 

@@ -66,8 +66,9 @@ func (s *sender) beginClockPeriod(now clockReading) {
 	}
 
 	// A step forward may be the end of a freeze, which leaves the earlier times right. It is a correction if the clock
-	// was that far behind. So is the first step of a node that has never reached its cluster, unless it may be a suspend.
-	wasBehind := step <= -c.ahead+maxIdleClockLag && c.ahead < 0
+	// was that far behind, or had an impossible time. So is the first step of a node that has never reached its cluster,
+	// unless it may be a suspend.
+	wasBehind := step <= -c.ahead+maxIdleClockLag && c.ahead < 0 || predatesDmt(now.wall.Add(-step).Unix(), now.wall)
 	hasJustBooted := !c.wasKnown && c.ahead == 0 && now.uptime != 0 && s.conn.lastError() != nil
 	if step < 0 || wasBehind || hasJustBooted {
 		s.shiftDeltas(undated, step, undated)

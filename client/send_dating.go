@@ -83,27 +83,42 @@ func (s *sender) dateWaitingDeltas() {
 			return !isImpossible(d.bucketStart) || !isImpossible(int64(d.createdUnix))
 		})
 
-		var newest time.Time
-		for d := range deltas {
-			newest = time.Unix(max(newest.Unix(), int64(d.createdUnix)), 0)
-		}
+		for len(deltas) > 0 {
+			var newest int64
+			for d := range deltas {
+				newest = max(newest, int64(d.createdUnix))
+			}
 
-		// Unless the clock still has the same error, the latest possible time is the best guess.
-		shift := offset
-		if moved := newest.Add(offset).Unix(); isFuture(moved) || isAncient(moved) {
-			shift = now.Sub(newest)
+			// Unless the clock still has the same error, the latest possible time is the best guess.
+			shift := offset
+			if moved := newest + int64(offset/time.Second); isFuture(moved) || isAncient(moved) {
+				shift = now.Sub(time.Unix(newest, 0))
+			}
+
+			// Values that would still be impossible are from a clock with another error, and move in a later round.
+			moving := maps.Clone(deltas)
+			maps.DeleteFunc(moving, func(d *delta, _ struct{}) bool {
+				return int64(d.createdUnix) < newest && isAncient(d.bucketStart+int64(shift/time.Second))
+			})
+			s.shiftEach(moving, shift, dated)
+			maps.DeleteFunc(deltas, func(d *delta, _ struct{}) bool { return d.dating == dated })
 		}
-		s.shiftEach(deltas, shift, dated)
 	}
 	s.shiftDeltas(recovered, 0, dated)
 }
 
+// firstReleaseUnix is the start of 2026, the year of the first release.
+const firstReleaseUnix = 1767225600
+
 // predatesDmt reports whether a spool's time is before the first release, as that of a clock that starts in 1970 or
 // 2000. It is false if the present is that early too.
 func predatesDmt(unix int64, present time.Time) bool {
-	const firstYear = 2026
-	return time.Unix(unix, 0).Year() < firstYear && present.Year() >= firstYear
+	return unix < firstReleaseUnix && present.Unix() >= firstReleaseUnix
 }
+
+// hasEarlyClock reports whether d was created at a time before the first release. It then shares no batch with later
+// deltas, because the spool has one creation time for a batch.
+func (d *delta) hasEarlyClock() bool { return d.createdUnix < firstReleaseUnix }
 
 // shiftDeltas moves the pending deltas with the dating from in time, and gives them the dating to. A batch keeps
 // its bytes, and so becomes misdated. The caller holds sender.mu.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -107,6 +110,20 @@ func (d *datingTest) setClock(wrongBy time.Duration) {
 
 func (d *datingTest) setOutage(isDown bool) {
 	d.w.setFaults(func(string, string) fault { return map[bool]fault{true: lostRequest, false: noFault}[isDown] })
+}
+
+// flushAndAcceptAnyTimes ends any outage, and expects no loss. It is for values whose true time cannot be known.
+func (d *datingTest) flushAndAcceptAnyTimes() {
+	d.setOutage(false)
+	time.Sleep(time.Minute)
+	if err := d.client.Flush(d.Context()); err != nil {
+		d.Errorf("Flush = %v, want nil", err)
+	}
+
+	clear(d.want)
+	for r, s := range d.f.rows {
+		d.want[r.start] += s.Count()
+	}
 }
 
 func (d *datingTest) setClusterLag(lag time.Duration) {
@@ -354,6 +371,133 @@ func TestDating_SpooledBatchWithImpossibleTimes(t *testing.T) {
 			}
 			if len(d.want) != 4 {
 				d.Errorf("buckets = %v, want the timestamp and 3 of the last minutes", d.want)
+			}
+		})
+	}
+}
+
+// The step is larger than the clock's error, but no freeze begins before the first release.
+func TestDating_AStepFromAnImpossibleTimeIsACorrection(t *testing.T) {
+	runDatingTest(t, "too far", 1, func(d *datingTest) {
+		d.boot(0)
+		d.record()
+		d.setOutage(true)
+		d.setClock(-25 * 365 * 24 * time.Hour)
+		d.record()
+		d.setClock(time.Minute)
+		d.setClock(0)
+
+		d.flushAndAcceptAnyTimes()
+		if n := d.f.valueCount("m"); n != 6 {
+			d.Errorf("the cluster has %d values, want 6", n)
+		}
+	})
+}
+
+// The values pass through processes whose clocks have different errors, and a single voter can correct none.
+func TestDating_SpoolOutlastsSeveralWrongClocks(t *testing.T) {
+	const year = 365 * 24 * time.Hour
+	run := func(name string, values uint64, body func(*datingTest)) {
+		runDatingTest(t, name, 1, func(d *datingTest) {
+			d.setOutage(true)
+			body(d)
+			d.boot(0)
+			d.flushAndAcceptAnyTimes()
+			if n := d.f.valueCount("m"); n != values {
+				d.Errorf("the cluster has %d values, want %d", n, values)
+			}
+		})
+	}
+
+	run("two early clocks", 6, func(d *datingTest) {
+		d.boot(-25 * year)
+		d.record()
+		d.boot(-10 * year)
+		d.record()
+	})
+	run("a later process builds the batch", 6, func(d *datingTest) {
+		d.boot(-25 * year)
+		d.record()
+		d.boot(5 * time.Minute)
+		d.record()
+		d.setOutage(false)
+		time.Sleep(time.Minute)
+	})
+	run("a later process builds the batch of future values", 3, func(d *datingTest) {
+		d.boot(year)
+		d.record()
+		d.boot(time.Hour)
+		d.setOutage(false)
+		time.Sleep(time.Minute)
+	})
+	run("a full disk stores the step in a mark", 3, func(d *datingTest) {
+		d.boot(time.Hour)
+		d.record()
+		makeRoom := d.failRewrites(d.T, syscall.ENOSPC)
+		requireRewrite(d.client)
+		d.setClock(-25 * year)
+		d.setOutage(false)
+		time.Sleep(time.Minute)
+
+		clienthook.Of(d.client).Kill()
+		d.client = nil
+		makeRoom()
+	})
+}
+
+// Seeds decide when the clock is set, the cluster is away, the disk is full, and the process is killed. The times may
+// then be wrong, but each value that has reached the spool must count once.
+func TestDating_NoSequenceOfStepsLosesAValue(t *testing.T) {
+	clockErrors := []time.Duration{-25 * 365 * 24 * time.Hour, -time.Hour, 0, 5 * time.Minute, time.Hour, 24 * time.Hour}
+
+	first := testenv.Seed(t)
+	for i := range uint64(testenv.Rounds(20, 400)) {
+		runDatingTest(t, fmt.Sprint("seed ", first+i), 1+2*int(i%2), func(d *datingTest) {
+			random := rand.New(rand.NewPCG(first+i, 0))
+			var wrongBy time.Duration
+			var makeRoom func()
+			var spooled []string
+			d.boot(0)
+
+			for step := range 20 {
+				metric := fmt.Sprint("m", step)
+				d.client.Recorder("n", RecorderOptions{}).AddInt(metric, 1)
+				if d.client.Sync(d.Context()) == nil {
+					spooled = append(spooled, metric)
+				}
+
+				switch random.IntN(6) {
+				case 0, 1:
+					wrongBy = clockErrors[random.IntN(len(clockErrors))]
+					d.setClock(wrongBy)
+				case 2:
+					d.setOutage(random.IntN(2) == 0)
+				case 3:
+					clienthook.Of(d.client).Kill()
+					d.client = nil
+					d.boot(wrongBy)
+				case 4:
+					if makeRoom != nil {
+						makeRoom()
+						makeRoom = nil
+					} else {
+						makeRoom = d.failRewrites(d.T, syscall.ENOSPC)
+						requireRewrite(d.client)
+					}
+				}
+				time.Sleep(15 * time.Second)
+			}
+
+			if makeRoom != nil {
+				makeRoom()
+			}
+			d.setClock(0)
+			d.flushAndAcceptAnyTimes()
+
+			for _, metric := range spooled {
+				if n := d.f.valueCount(metric); n != 1 {
+					d.Errorf("%s counts %d times, want 1", metric, n)
+				}
 			}
 		})
 	}

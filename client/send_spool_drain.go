@@ -132,8 +132,7 @@ func (s *sender) buildMarkedBatch() {
 		sp.producer = producerPosition{s.producer, s.producer.finishedThroughSeq}
 	}
 
-	b := s.newBatch()
-	b.setDeltas(deltas)
+	b := s.newBatchOf(deltas)
 	b.mayBeInSpool = true
 	s.spoolBatch(b)
 

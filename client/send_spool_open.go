@@ -206,6 +206,7 @@ func (s *sender) loadSpool(store record.Store) (*spoolContents, error) {
 				found.deltas = append(found.deltas, d)
 			} else if r.ID >= mark.FirstDelta {
 				d.bucketStart += mark.ShiftSeconds
+				d.createdUnix += uint32(mark.ShiftSeconds)
 				markedDeltas = append(markedDeltas, d)
 			}
 		case *record.Batch:
