@@ -97,7 +97,7 @@ func newSender(conn *clusterConn, o Options) *sender {
 		sources:      make(map[*sourceState]struct{}),
 		losses:       lossIndex{bySource: make(map[weak.Pointer[sourceState]]*lostValueTotals)},
 		producer:     newProducer(),
-		nodeClock:    nodeClock{steps: stepDetector{origin: time.Now()}},
+		nodeClock:    nodeClock{steps: stepDetector{origin: time.Now()}, skippedSteps: make(map[*delta]time.Duration)},
 		batchDone:    make(chan struct{}),
 
 		queue:           sendQueue{setAsideBatches: make(map[*batch]*setAsideState)},

@@ -38,7 +38,6 @@ const (
 type nodeClock struct {
 	offset   time.Duration // whole buckets to add to the wall clock
 	isKnown  bool          // offset is valid
-	wasKnown bool          // offset has been valid
 	fittedAt time.Time     // last time at which offset matched the cluster's clock
 
 	wasAgreed   bool      // the cluster has had an agreed clock
@@ -48,7 +47,8 @@ type nodeClock struct {
 	ahead    time.Duration // the error of the wall clock at the last response, plus any steps back since
 	warnedAt time.Time
 
-	steps stepDetector
+	steps        stepDetector
+	skippedSteps map[*delta]time.Duration // the steps forward with which a pending delta has not moved
 }
 
 // clockSample is a reading of the cluster's clock.
@@ -116,7 +116,7 @@ func (s *sender) observeClock(sent clockReading, sample clockSample) bool {
 
 	c.fittedAt = time.Now()
 	if !c.isKnown {
-		c.isKnown, c.wasKnown = true, true
+		c.isKnown = true
 		s.dateWaitingDeltas()
 	}
 	return true

@@ -65,13 +65,21 @@ func (s *sender) beginClockPeriod(now clockReading) {
 		return
 	}
 
-	// A step forward may be the end of a freeze, which leaves the earlier times right. It is a correction if the clock
-	// was that far behind, or had an impossible time. So is the first step of a node that has never reached its cluster,
-	// unless it may be a suspend.
+	// A step forward may be the end of a freeze, which leaves the earlier times right. It is a correction only if the
+	// clock was that far behind, or had an impossible time.
 	wasBehind := step <= -c.ahead+maxIdleClockLag && c.ahead < 0 || predatesDmt(now.wall.Add(-step).Unix(), now.wall)
-	hasJustBooted := !c.wasKnown && c.ahead == 0 && now.uptime != 0 && s.conn.lastError() != nil
-	if step < 0 || wasBehind || hasJustBooted {
-		s.shiftDeltas(undated, step, undated)
+	for d := range s.listUncertainDeltas(undated) {
+		switch {
+		case step < 0:
+			// The step may undo an earlier one, with which d has not moved.
+			remaining := c.skippedSteps[d] + step
+			s.shiftDelta(d, min(0, remaining), undated)
+			c.skippedSteps[d] = max(0, remaining)
+		case wasBehind:
+			s.shiftDelta(d, step, undated)
+		default:
+			c.skippedSteps[d] += step
+		}
 	}
 	c.ahead = min(0, c.ahead+step)
 

@@ -96,12 +96,12 @@ func (s *sender) dateWaitingDeltas() {
 			}
 
 			// Values that would still be impossible are from a clock with another error, and move in a later round.
-			moving := maps.Clone(deltas)
-			maps.DeleteFunc(moving, func(d *delta, _ struct{}) bool {
-				return int64(d.createdUnix) < newest && isAncient(d.bucketStart+int64(shift/time.Second))
-			})
-			s.shiftEach(moving, shift, dated)
-			maps.DeleteFunc(deltas, func(d *delta, _ struct{}) bool { return d.dating == dated })
+			for d := range deltas {
+				if int64(d.createdUnix) == newest || !isAncient(d.bucketStart+int64(shift/time.Second)) {
+					s.shiftDelta(d, shift, dated)
+					delete(deltas, d)
+				}
+			}
 		}
 	}
 	s.shiftDeltas(recovered, 0, dated)
@@ -123,22 +123,22 @@ func (d *delta) hasEarlyClock() bool { return d.createdUnix < firstReleaseUnix }
 // shiftDeltas moves the pending deltas with the dating from in time, and gives them the dating to. A batch keeps
 // its bytes, and so becomes misdated. The caller holds sender.mu.
 func (s *sender) shiftDeltas(from dating, by time.Duration, to dating) {
-	s.shiftEach(s.listUncertainDeltas(from), by, to)
+	for d := range s.listUncertainDeltas(from) {
+		s.shiftDelta(d, by, to)
+	}
 }
 
-func (s *sender) shiftEach(deltas map[*delta]struct{}, by time.Duration, to dating) {
+func (s *sender) shiftDelta(d *delta, by time.Duration, to dating) {
+	d.dating = to
 	seconds := int64(roundToBuckets(by) / time.Second)
-	for d := range deltas {
-		d.dating = to
-		if seconds == 0 {
-			continue
-		}
+	if seconds == 0 {
+		return
+	}
 
-		s.spoolShift(d, seconds)
-		d.bucketStart += seconds
-		if to == undated {
-			d.createdUnix += uint32(seconds) // for guessDating and Options.SpoolAge
-		}
+	s.spoolShift(d, seconds)
+	d.bucketStart += seconds
+	if to == undated {
+		d.createdUnix += uint32(seconds) // for guessDating and Options.SpoolAge
 	}
 }
 

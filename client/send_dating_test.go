@@ -167,14 +167,28 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 	for _, voters := range []int{1, 3} {
 		for _, wrongBy := range []time.Duration{-25 * year, -time.Hour, time.Hour, year} {
 			runDatingTest(t, fmt.Sprint("corrected before the first contact from ", wrongBy), voters, func(d *datingTest) {
-				if wrongBy < 0 && readUptime() == 0 {
-					d.Skip("this system cannot tell a step forward from a suspend")
-				}
 				d.setOutage(true)
 				d.boot(wrongBy)
 				d.record()
+
+				// To the client, a late but possible time is that of a virtual machine before a pause. So the values keep it.
+				if wrongBy == -time.Hour {
+					trueBuckets := maps.Clone(d.want)
+					clear(d.want)
+					for start, n := range trueBuckets {
+						d.want[start-3600] = n
+					}
+				}
 				d.setClock(0)
 				d.record()
+			})
+			runDatingTest(t, fmt.Sprint("set and reset before the first contact by ", wrongBy), voters, func(d *datingTest) {
+				d.setOutage(true)
+				d.boot(0)
+				d.record()
+				d.setClock(wrongBy)
+				d.record()
+				d.setClock(0)
 			})
 			runDatingTest(t, fmt.Sprint("corrected together with the cluster from ", wrongBy), voters, func(d *datingTest) {
 				d.setClusterLag(-wrongBy)
@@ -448,7 +462,8 @@ func TestDating_SpoolOutlastsSeveralWrongClocks(t *testing.T) {
 // Seeds decide when the clock is set, the cluster is away, the disk is full, and the process is killed. The times may
 // then be wrong, but each value that has reached the spool must count once.
 func TestDating_NoSequenceOfStepsLosesAValue(t *testing.T) {
-	clockErrors := []time.Duration{-25 * 365 * 24 * time.Hour, -time.Hour, 0, 5 * time.Minute, time.Hour, 24 * time.Hour}
+	const year = 365 * 24 * time.Hour
+	clockErrors := []time.Duration{-25 * year, -time.Hour, 0, 5 * time.Minute, time.Hour, year}
 
 	first := testenv.Seed(t)
 	for i := range uint64(testenv.Rounds(20, 400)) {

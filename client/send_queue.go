@@ -234,5 +234,6 @@ func (s *sender) releaseDelta(d *delta) {
 		delete(s.spool.partsOfMerged, d)
 		delete(s.spool.shiftSeconds, d)
 	}
+	delete(s.nodeClock.skippedSteps, d)
 	s.untrackDelta(d)
 }
