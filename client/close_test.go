@@ -20,7 +20,9 @@ func TestClose_LogsLossWithCancelledContext(t *testing.T) {
 	slog.SetDefault(slog.New(slog.NewTextHandler(&out, nil)))
 	defer slog.SetDefault(before)
 	synctest.Test(t, func(t *testing.T) {
-		c, _, _ := newTestClient(t, Options{})
+		// Close starts to send before it looks at the context, and a quick response could arrive in between.
+		c, _, w := newTestClient(t, Options{})
+		w.setFaults(func(string, string) fault { return hungRequest })
 		h := c.Recorder("n", RecorderOptions{}).Metric("m")
 		for range 300 {
 			h.AddInt(1)
