@@ -42,7 +42,9 @@ const (
 	ClusterFormat8 ClusterFormat = 8
 	ClusterFormat9 ClusterFormat = 9
 
-	latestClusterFormat = ClusterFormat9
+	ClusterFormat10 ClusterFormat = 10
+
+	latestClusterFormat = ClusterFormat10
 )
 
 // LatestClusterFormat returns the highest format that this build supports.
