@@ -39,6 +39,7 @@ const (
 	LossOfLiveness      LossKind = "liveness"      // idle series may appear absent
 	LossOfGaps          LossKind = "gaps"          // rates may show a spike after a sender's outage
 	LossOfCheckpoints   LossKind = "checkpoints"   // the next point of each stream is only a baseline
+	LossOfPending       LossKind = "pending"       // samples of incomplete scrapes are missing
 	LossOfDeduplication LossKind = "deduplication" // some producers and idempotency keys of the span are forgotten
 	LossOfWrites        LossKind = "writes"        // writes that arrived in the span are missing, whatever their timestamps
 )
@@ -135,7 +136,7 @@ func (r *rebuilder) run(into *boltfile.File) error {
 	defer accpool.Put(r.acc)
 	for _, step := range []func() error{
 		r.copyCatalogue, r.copyRows, r.copyArchivedSeries, r.finishRemovals, r.reconcileAndRecount,
-		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.copyArchivedLayouts, r.writeState,
+		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.copyArchivedLayouts, r.copyPendingList, r.writeState,
 	} {
 		if err := cmp.Or(step(), r.commit()); err != nil {
 			return err
@@ -418,6 +419,22 @@ func (r *rebuilder) copyMarks() error {
 		r.writer.Put(rows.TableMarks, key[:], value)
 	}
 	s.markCount = uint32(len(layouts)) + 1
+	return nil
+}
+
+// copyPendingList copies the list only if it is whole, because its records refer to each other.
+func (r *rebuilder) copyPendingList() error {
+	s := &r.newState
+	if s.pendingRowCount == 0 {
+		return nil
+	}
+
+	count, isIntact := r.copyValues(rows.TablePending)
+	if !isIntact || count != uint64(s.pendingRowCount) {
+		pendingList(nil).write(r.writer)
+		s.pendingRowCount = 0
+		r.addLossUntil(LossOfPending, s.clockMs)
+	}
 	return nil
 }
 

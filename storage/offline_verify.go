@@ -217,7 +217,7 @@ func (v *verifier) checkRecords(tx *bbolt.Tx) error {
 	v.checkConsistency(func() error { return err })
 	if err == nil {
 		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + v.state.gapRowCount +
-			uint64(v.state.numTotalSets) + uint64(v.state.numTotals) +
+			uint64(v.state.numTotalSets) + uint64(v.state.numTotals) + uint64(v.state.pendingRowCount) +
 			uint64(v.storedProducers.RowCount()) + uint64(len(v.cluster.Tiers)) + metaRecordCount
 		v.checkTables()
 	} else {
@@ -672,6 +672,9 @@ func (l *loadedFile) knownTables() (isRequired map[string]bool) {
 	}
 	if l.state.markCount > 0 {
 		required = append(required, rows.TableMarks)
+	}
+	if l.state.pendingRowCount > 0 {
+		required = append(required, rows.TablePending)
 	}
 	if l.state.gapRowCount > 0 {
 		required = append(required, rows.TableGaps)

@@ -64,6 +64,9 @@ func (v *verifier) checkProducersAndMarks(tx *bbolt.Tx) (err error) {
 	if v.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}
+	if _, err := readPendingList(tx, v.state.pendingRowCount); err != nil {
+		return err
+	}
 	return marks.Check(tx, v.state.markCount, damagedIn(rows.TableMarks))
 }
 

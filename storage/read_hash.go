@@ -94,6 +94,9 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	for i := range v.appliedState.unfinishedRemovals {
 		d.writeBytes(v.appliedState.unfinishedRemovals[i].append(nil))
 	}
+	for _, row := range v.appliedState.pendingList {
+		d.writeBytes(row.Append(row.key()))
+	}
 	if err := v.guard(func() error { return p.writeMarks(d) }); err != nil {
 		return sum, 0, err
 	}

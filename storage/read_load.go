@@ -101,6 +101,9 @@ func (l *loadedFile) read(tx *bbolt.Tx) (err error) {
 	if l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks)); err != nil {
 		return err
 	}
+	if l.state.pendingList, err = readPendingList(tx, l.state.pendingRowCount); err != nil {
+		return err
+	}
 
 	// The other tables grow with the history, and are left to the verification.
 	growing := []string{rows.TableNodes, rows.TableSeries, rows.TableLiveness, rows.TableGaps}

@@ -71,6 +71,9 @@ const (
 	// KindRemovalStep continues a delete, quarantine or release with Entry.RemovalStep. It needs
 	// ClusterFormat9.
 	KindRemovalStep Kind = 15
+	// KindPending appends Entry.Pending to the pending list. Its outcome is Moved unless Entry.WriterTerm is the
+	// entry's term. It needs ClusterFormat10.
+	KindPending Kind = 16
 )
 
 // Entry is one entry of the replicated log, as the state machine sees it.
@@ -112,6 +115,10 @@ type Entry struct {
 	InSteps bool
 	// RemovalStep is the payload of KindRemovalStep.
 	RemovalStep *removalstep.Step
+	// Pending is the payload of KindPending.
+	Pending PendingRecord
+	// WriterTerm is the term in which the leader prepared the payload.
+	WriterTerm uint64
 }
 
 // MarkKey identifies a mark. It is derived from a hash of the stream's identity.

@@ -112,6 +112,8 @@ func (sm *stateMachine) applyEntry(e *Entry) ([]commandResult, error) {
 		results = []commandResult{sm.applyRemoval(e)}
 	case KindRemovalStep:
 		sm.applyRemovalStep(e.RemovalStep, e.Index)
+	case KindPending:
+		results = append(sm.reuseResults(0), sm.applyPendingRecord(e))
 	case KindBatches:
 		sm.removeBeforeWrite(e.Index)
 		results = sm.reuseResults(len(e.Batches))
@@ -150,9 +152,11 @@ func (sm *stateMachine) checkEntry(e *Entry) error {
 		return sm.checkRetentionRule(e.RetentionRule)
 	case (e.InSteps || e.Kind == KindRemovalStep) && sm.cluster.Format < ClusterFormat9:
 		return fmt.Errorf("a removal in steps needs cluster format %d", ClusterFormat9)
+	case e.Kind == KindPending && sm.cluster.Format < ClusterFormat10:
+		return fmt.Errorf("the pending list needs cluster format %d", ClusterFormat10)
 	case e.Kind == KindRemovalStep && e.RemovalStep == nil:
 		return errors.New("step entry has no payload")
-	case e.Kind == KindRemovalStep:
+	case e.Kind == KindRemovalStep, e.Kind == KindPending:
 		return nil
 	case e.Kind == KindDelete && e.Deletion == nil:
 		return errors.New("delete entry has no payload")

@@ -43,6 +43,7 @@ const (
 //	uvarint archive version . uvarint archived metrics . zigzag end of their values (s) . uvarint converting
 //	see retention.Rules.Append . see retention.Version.Append
 //	uvarint unfinished removals . see unfinishedRemoval
+//	uvarint rows in the pending table
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -105,6 +106,9 @@ type state struct {
 	sweptRules     retention.Version
 	// unfinishedRemovals lists the commands that wait for further steps.
 	unfinishedRemovals unfinishedRemovalList
+	// pendingList has a table of its own, so readState returns only its length, pendingRowCount.
+	pendingList     pendingList
+	pendingRowCount uint32
 }
 
 // archiveState is the zero value in a file without an archive.
@@ -216,6 +220,7 @@ func (s *state) optionalSections() [][]byte {
 		s.archive.append(nil),
 		s.sweptRules.Append(s.retentionRules.Append(nil)),
 		appendList(nil, s.unfinishedRemovals, (*unfinishedRemoval).append),
+		number(uint64(s.pendingRowCount)),
 	}
 }
 
@@ -343,6 +348,9 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 			return readUnfinishedRemoval(r, s.metricCount, len(s.rolledUpUntil))
 		}
 		s.unfinishedRemovals = readList(r, "unfinished removals", maxUnfinishedRemovals, read)
+	}
+	if has("pending list") {
+		s.pendingRowCount = uint32(r.Number("pending rows", math.MaxUint32))
 	}
 	if last != nil && isUnusedSection(last) {
 		r.Fail("%s: section is present but empty", lastName)

@@ -159,6 +159,7 @@ func (f *flushTx) write() error {
 	if !f.isMaintenance {
 		f.flusher.producers.Replay(h.producerChanges, f.newState.expiryClockMs)
 		f.flusher.producers.Write(f.writer)
+		f.newState.pendingList.write(f.writer)
 	}
 	h.changedMarks.Write(f.writer, f.newState.markCount, func(i int) { f.yielder.maybeYield(i, deltasPerYield) })
 	f.rowsWritten += h.changedMarks.Len()

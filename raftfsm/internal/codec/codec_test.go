@@ -159,11 +159,28 @@ func TestEntry_BytesArePinned(t *testing.T) {
 	f("Token", EncodeToken(-1, sampleToken()), pinnedToken)
 }
 
+func TestEntry_DecodesPending(t *testing.T) {
+	want := storage.Entry{ClockMs: -1, Kind: storage.KindPending, WriterTerm: 7, Pending: storage.PendingRecord{BeginsBase: true, Data: []byte("ab")}}
+	entry := EncodePending(want.ClockMs, want.WriterTerm, want.Pending)
+	if pinned := withChecksum("01160001" + "07" + "016162"); !bytes.Equal(entry, pinned) {
+		t.Errorf("Pending = %x, want %x", entry, pinned)
+	}
+	if got, err := Decode(entry); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("Decode(Pending) = %+v, %v; want %+v", got, err, want)
+	}
+
+	for _, body := range []string{"07", "0704"} {
+		if _, err := Decode(withChecksum("01160001" + body)); err == nil {
+			t.Errorf("Decode accepted the body %s", body)
+		}
+	}
+}
+
 // A member stops at an entry that it cannot read. So during a rolling upgrade, every kind that may be written must be
 // known to the previous release.
 func TestEntry_HasNoKindThatNeedsANewFormat(t *testing.T) {
-	const lastKindOfFormat9 = 21
-	for kind := lastKindOfFormat9 + 1; kind <= math.MaxUint8; kind++ {
+	const lastKindOfFormat10 = 22
+	for kind := lastKindOfFormat10 + 1; kind <= math.MaxUint8; kind++ {
 		_, err := Decode(appendChecksum(appendHeader(nil, byte(kind), 0)))
 		if err == nil || !strings.Contains(err.Error(), "is unknown") {
 			t.Errorf("Decode(kind %d) = %v, want an unknown kind: write it only in its cluster format, and test that", kind, err)

@@ -106,6 +106,12 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 		e.InSteps = kind == KindQuarantineInSteps
 	case KindRemovalStep:
 		e.Kind, e.RemovalStep = storage.KindRemovalStep, removalstep.Read(&r.Reader)
+	case KindPending:
+		e.Kind, e.WriterTerm = storage.KindPending, r.Uvarint("term")
+		var err error
+		if e.Pending, err = storage.ParsePendingRecord(r.Next("record", len(r.Rest))); err != nil {
+			r.Fail("%v", err)
+		}
 	case KindSetClock:
 		e.Kind, e.SetMs = storage.KindSetClock, r.Varint("time")
 	default:

@@ -152,6 +152,8 @@ import (
 //
 // kind 21, RemovalStep: see removalstep.Step.Append.
 //
+// kind 22, Pending: the writer's term, a uvarint, and then see storage.PendingRecord.Append.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -185,6 +187,8 @@ const (
 	KindQuarantineInSteps = 20
 	KindRemovalStep       = 21
 
+	KindPending = 22
+
 	KindFormat     = 14
 	KindInitFormat = 15
 )
@@ -195,6 +199,9 @@ const (
 
 	// MaxBatches limits the number of batches in one entry.
 	MaxBatches = 1 << 16
+
+	// MaxPendingBytes limits the data of a record of the pending list.
+	MaxPendingBytes = MaxEntryBytes - entryOverhead - binary.MaxVarintLen64
 
 	// MaxClusterID limits the length of a cluster ID in bytes.
 	MaxClusterID = 64
@@ -353,6 +360,11 @@ func KindOfRemoval(e *storage.Entry) byte {
 // EncodeRemovalStep returns an entry that continues a delete, quarantine or release.
 func EncodeRemovalStep(clockMs int64, step *removalstep.Step) []byte {
 	return appendChecksum(step.Append(appendHeader(nil, KindRemovalStep, clockMs)))
+}
+
+// EncodePending returns an entry that appends a record to the pending list, if it is committed in the given term.
+func EncodePending(clockMs int64, term uint64, r storage.PendingRecord) []byte {
+	return appendChecksum(r.Append(binary.AppendUvarint(appendHeader(nil, KindPending, clockMs), term)))
 }
 
 func appendDeletion(b []byte, d *storage.Deletion) []byte {

@@ -38,7 +38,7 @@ type logReplay struct {
 	start   storage.FlushedState
 	skipped map[string]spanset.Set // by metric, the buckets of the writes that could not be applied
 
-	lacksCheckpoints, lacksProducers bool
+	lacksCheckpoints, lacksProducers, lacksPendingList bool
 }
 
 // replayLog applies the source member's log to the state file at path. With AcceptDamage, a corrupt or
@@ -52,6 +52,7 @@ func (r *restoreJob) replayLog(ctx context.Context, path string) error {
 	replay := logReplay{
 		db: db, skipped: make(map[string]spanset.Set),
 		lacksCheckpoints: r.hasLost(storage.LossOfCheckpoints), lacksProducers: r.hasLost(storage.LossOfDeduplication),
+		lacksPendingList: r.hasLost(storage.LossOfPending),
 	}
 	replay.start, _ = db.FlushedState()
 	r.LogErr = replay.applyLogOf(ctx, r.sourceDir)
@@ -135,6 +136,13 @@ func (r *logReplay) applyCommand(entry *raft.Log) error {
 		}
 		e.Marked = nil
 	}
+	if r.lacksPendingList && e.Kind == storage.KindPending {
+		// These records refer to the lost ones, until a base begins.
+		if r.lacksPendingList = !e.Pending.BeginsBase || e.WriterTerm != e.Term; r.lacksPendingList {
+			e.Kind = storage.KindTick
+		}
+	}
+
 	outcomes, err := r.db.Apply(&e)
 	if err != nil || !r.lacksProducers {
 		return err

@@ -52,7 +52,7 @@ func TestSharedEdges_AreStoredOnceWhileInUse(t *testing.T) {
 			}
 			lists[string(findEdges(key, want))] = true
 		}
-		for _, row := range rowsOf(tx) {
+		for _, row := range rows.All(tx.Bucket([]byte(rows.TableMarks))) {
 			stored += bytes.Count(row, []byte("edges #"))
 		}
 		if stored != len(lists) {

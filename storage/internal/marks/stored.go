@@ -175,18 +175,6 @@ func ReadRemains(table iter.Seq2[[]byte, []byte]) (count uint32, layouts map[Key
 	return count, layouts
 }
 
-// rowsOf yields the keys and rows of the table of marks, if it exists.
-func rowsOf(tx *bbolt.Tx) iter.Seq2[[]byte, []byte] {
-	return func(yield func(key, row []byte) bool) {
-		if t := tx.Bucket([]byte(rows.TableMarks)); t != nil {
-			c := t.Cursor()
-			for key, row := c.First(); key != nil && yield(key, row); {
-				key, row = c.Next()
-			}
-		}
-	}
-}
-
 // Load loads the marks of a file, and checks that there are n of them. damaged builds the error for
 // a corrupt record.
 func Load(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) (*Table, error) {
@@ -211,8 +199,9 @@ func Check(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) er
 
 func eachMark(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error, fn func(Key, change)) error {
 	var previous []byte
-	count, edgesOf := uint32(0), readEdges(rowsOf(tx))
-	for key, row := range rowsOf(tx) {
+	table := rows.All(tx.Bucket([]byte(rows.TableMarks)))
+	count, edgesOf := uint32(0), readEdges(table)
+	for key, row := range table {
 		if len(key) == edgesKeySize && edgesOf(edgesID(binary.BigEndian.Uint32(key))) != nil {
 			continue
 		}

@@ -24,9 +24,11 @@ const (
 	TableProducers = "producers"         // the deduplication table, with up to 16 producers per value
 	// mark key -> the mark's time of last change and its value. The table exists only while there
 	// are marks.
-	TableMarks  = "marks"
-	PrefixNodes = "nodes/"
-	PrefixFleet = "fleet/"
+	TableMarks = "marks"
+	// log index -> a record of the pending list. The table exists only while it has rows.
+	TablePending = "pending"
+	PrefixNodes  = "nodes/"
+	PrefixFleet  = "fleet/"
 
 	// Package archive describes the tables with this prefix. They exist only in layout 3.
 	PrefixArchive        = "archive/"

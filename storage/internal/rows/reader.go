@@ -2,6 +2,7 @@ package rows
 
 import (
 	"go.etcd.io/bbolt"
+	"iter"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -110,4 +111,18 @@ func (s *SharedBlocks) PassTo(r *Reader) {
 		}
 	}
 	s.previous, s.pages = r, pages
+}
+
+// All yields the keys and stored values of a table, which may be nil.
+func All(table *bbolt.Bucket) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		if table == nil {
+			return
+		}
+
+		c := table.Cursor()
+		for key, value := c.First(); key != nil && yield(key, value); {
+			key, value = c.Next()
+		}
+	}
 }
