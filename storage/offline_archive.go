@@ -14,6 +14,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -287,7 +288,7 @@ func (c *archiveConversion) writeLivenessOfBusyMetrics() error {
 	})
 }
 
-// deleteArchivedLayouts goes through the table of marks once. Deleting the records with their metrics
+// deleteArchivedLayouts goes through the table of layout records once. Deleting the records with their metrics
 // would rewrite most of that table in each transaction.
 func (c *archiveConversion) deleteArchivedLayouts() error {
 	for from, isDone := make([]byte, len(MarkKey{})), false; !isDone; {
@@ -311,7 +312,7 @@ func (c *archiveConversion) deleteArchivedLayouts() error {
 
 // findArchivedLayouts examines some marks from a key on, and returns the key at which to continue, or nil.
 func (c *archiveConversion) findArchivedLayouts(tx *rowTx, from []byte) (keys []MarkKey, next []byte, _ error) {
-	table := tx.writer.Tx.Bucket([]byte(rows.TableMarks))
+	table := tx.writer.Tx.Bucket([]byte(marks.TablesOf(tx.writer.Tx).Layouts()))
 	if table == nil {
 		return nil, nil, nil
 	}

@@ -396,29 +396,44 @@ func (r *rebuilder) copyProducers() error {
 	return nil
 }
 
-// copyMarks copies the marks if they are intact. Otherwise it evicts all streams, and sets the
-// watermark after every point that may have been counted.
+// copyMarks copies the marks if they are intact. Otherwise it keeps the readable layout records, evicts all streams,
+// and sets the watermark after every point that may have been counted.
 func (r *rebuilder) copyMarks() error {
 	s := &r.newState
+	if r.cluster.Format.separatesLayouts() {
+		marks.SeparateLayouts(r.writer)
+	}
 	if s.markCount == 0 {
 		return nil
 	}
-	values, condition := rows.ReadableValues(r.source, rows.TableMarks)
-	count, layouts := marks.ReadRemains(values)
-	if condition == rows.Intact && count == s.markCount {
-		r.copyValues(rows.TableMarks)
+
+	tables := marks.TablesOf(r.writer.Tx)
+	var remains marks.Remains
+	isIntact := true
+	for _, table := range tables.All() {
+		values, condition := rows.ReadableValues(r.source, table)
+		remains.Add(table, values)
+		isIntact = isIntact && condition == rows.Intact
+	}
+
+	if isIntact && remains.Count == s.markCount {
+		for _, table := range tables.All() {
+			r.copyValues(table)
+		}
 		return nil
 	}
+
 	watermark := marks.Watermark{NewestPointMs: s.clockMs, LastChangeMs: s.clockMs}
 	for _, row := range r.metricRows { // a sender's clock may be ahead
 		watermark.NewestPointMs = max(watermark.NewestPointMs, 1000*row.Span(r.tiers.Base()).To)
 	}
 	watermark.Write(r.writer)
 	r.addLossUntil(LossOfCheckpoints, watermark.NewestPointMs)
-	for key, value := range layouts {
-		r.writer.Put(rows.TableMarks, key[:], value)
+
+	for key, value := range remains.Layouts {
+		r.writer.Put(tables.Layouts(), key[:], value)
 	}
-	s.markCount = uint32(len(layouts)) + 1
+	s.markCount = uint32(len(remains.Layouts)) + 1
 	return nil
 }
 

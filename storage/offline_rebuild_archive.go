@@ -58,7 +58,7 @@ func (r *rebuilder) copyArchivedSeries() error {
 	return nil
 }
 
-// copyArchivedLayouts adds the layout records of the archived metrics to the table of marks.
+// copyArchivedLayouts adds the layout records of the archived metrics to the marks.
 func (r *rebuilder) copyArchivedLayouts() error {
 	layouts := make(map[MarkKey]marks.Stored)
 	for _, m := range r.archived {
@@ -68,7 +68,7 @@ func (r *rebuilder) copyArchivedLayouts() error {
 	}
 
 	for _, key := range slices.SortedFunc(maps.Keys(layouts), func(a, b MarkKey) int { return bytes.Compare(a[:], b[:]) }) {
-		if old, err := r.writer.Value(rows.TableMarks, key[:]); err == nil && old == nil {
+		if old, err := r.writer.Value(marks.TablesOf(r.writer.Tx).Layouts(), key[:]); err == nil && old == nil {
 			layouts[key].Write(r.writer, key)
 			r.newState.markCount++
 		}

@@ -8,6 +8,7 @@ import (
 	"hash/maphash"
 	"maps"
 	"os"
+	"slices"
 	"strings"
 
 	"go.etcd.io/bbolt"
@@ -673,6 +674,9 @@ func (l *loadedFile) knownTables() (isRequired map[string]bool) {
 	if l.state.markCount > 0 {
 		required = append(required, rows.TableMarks)
 	}
+	if l.cluster.Format.separatesLayouts() {
+		required = append(required, rows.TableMarks, rows.TableLayouts)
+	}
 	if l.state.pendingRowCount > 0 {
 		required = append(required, rows.TablePending)
 	}
@@ -689,21 +693,33 @@ func (l *loadedFile) knownTables() (isRequired map[string]bool) {
 	return isRequired
 }
 
-func unknownTableError(table string) error {
-	return newDamagedError("all", "records", fmt.Errorf("table %q is not known", table))
+// checkTableNames looks for missing and unknown tables.
+func (l *loadedFile) checkTableNames(tx *bbolt.Tx) error {
+	isRequired := l.knownTables()
+	for _, table := range slices.Sorted(maps.Keys(isRequired)) {
+		if isRequired[table] && tx.Bucket([]byte(table)) == nil {
+			return newDamagedError(table, "all", rows.ErrNoTable)
+		}
+	}
+
+	return tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
+		if _, isKnown := isRequired[string(name)]; !isKnown || t == nil {
+			return newDamagedError("all", "records", fmt.Errorf("table %q is not known", name))
+		}
+		return nil
+	})
 }
 
-// checkTableNamesAndCounts looks for unknown tables and wrong record counts.
+// checkTableNamesAndCounts looks for missing and unknown tables, and wrong record counts.
 func (v *verifier) checkTableNamesAndCounts() error {
+	if err := v.checkTableNames(v.tx); err != nil {
+		return err
+	}
+
 	want := map[string]uint32{rows.TableMetrics: v.state.metricCount - v.state.archive.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.RowCount()) + 1}
 	want[rows.TableTotalSets], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
 
-	known := v.knownTables()
 	return v.tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
-		if _, isKnown := known[string(name)]; !isKnown {
-			return unknownTableError(string(name))
-		}
-
 		n, counted := want[string(name)]
 		if counted && uint32(t.Stats().KeyN) != n {
 			return newDamagedError(string(name), "all", fmt.Errorf("table has %d records, want %d", t.Stats().KeyN, n))

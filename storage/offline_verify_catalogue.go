@@ -67,7 +67,7 @@ func (v *verifier) checkProducersAndMarks(tx *bbolt.Tx) (err error) {
 	if _, err := readPendingList(tx, v.state.pendingRowCount); err != nil {
 		return err
 	}
-	return marks.Check(tx, v.state.markCount, damagedIn(rows.TableMarks))
+	return marks.Check(tx, v.state.markCount, damagedRecord)
 }
 
 // checkArchiveBlocks checks the checksums, links and digests of the archive.

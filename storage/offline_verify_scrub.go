@@ -2,9 +2,7 @@ package storage
 
 import (
 	"errors"
-	"maps"
 	"os"
-	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -63,19 +61,12 @@ func checkScrubbedTables(tx *bbolt.Tx, scrubbers map[string]*rows.Scrubber) (lac
 		return false, err
 	}
 
-	isRequired := l.knownTables()
-	for _, table := range slices.Sorted(maps.Keys(isRequired)) {
-		if isRequired[table] && tx.Bucket([]byte(table)) == nil {
-			return false, newDamagedError(table, "all", rows.ErrNoTable)
-		}
+	if err := l.checkTableNames(tx); err != nil {
+		return false, err
 	}
 
 	err := tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
 		table := string(name)
-		if _, isKnown := isRequired[table]; !isKnown || t == nil {
-			return unknownTableError(table)
-		}
-
 		hasDigest, err := scrubbers[table].Finish(t)
 		if err != nil {
 			return newDamagedError(table, "all", err)

@@ -81,7 +81,7 @@ func (u *usedNames) measureBytes(ctx context.Context, budget usageBudget) (*usag
 // listStrata divides the tables whose records belong to a name. In a table with a model, the rows that
 // expire within a day and those that give the rate are strata of their own.
 func listStrata(tiers window.Tiers, models map[string]*usage.Table) (strata []stratum) {
-	tables := []string{rows.TableMetrics, rows.TableSeries, rows.TableTotals, rows.TableLiveness, rows.TableGaps, rows.TableMarks}
+	tables := []string{rows.TableMetrics, rows.TableSeries, rows.TableTotals, rows.TableLiveness, rows.TableGaps, rows.TableMarks, rows.TableLayouts}
 	tables = append(tables, archive.TablesOfNames()...)
 	for _, tier := range tiers {
 		tables = append(tables, rows.TierTables(tier.Width)...)
@@ -167,7 +167,7 @@ func (a *byteAttributor) addElement(table string, e boltfile.Element) error {
 		return err
 	}
 	switch table {
-	case rows.TableMarks:
+	case rows.TableMarks, rows.TableLayouts:
 		a.creditMark(e)
 	case rows.TableLiveness:
 		key, err := rows.ParseLivenessKey(e.Key)

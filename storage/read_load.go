@@ -98,7 +98,7 @@ func (l *loadedFile) read(tx *bbolt.Tx) (err error) {
 	if l.storedProducers, err = readProducers(tx); err != nil {
 		return err
 	}
-	if l.marks, err = marks.Load(tx, l.state.markCount, damagedIn(rows.TableMarks)); err != nil {
+	if l.marks, err = marks.Load(tx, l.state.markCount, damagedRecord); err != nil {
 		return err
 	}
 	if l.state.pendingList, err = readPendingList(tx, l.state.pendingRowCount); err != nil {

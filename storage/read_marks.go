@@ -54,7 +54,7 @@ func (r *markReader) readHeads(ms *memoryState, keys []MarkKey) {
 func (r *markReader) readFile(tx *bbolt.Tx) error {
 	var err error
 	if len(r.stored) > 0 {
-		err = marks.ReadValues(tx, r.stored, damagedIn(rows.TableMarks))
+		err = marks.ReadValues(tx, r.stored, damagedRecord)
 	}
 	if err == nil && len(r.maybeArchived) == 0 {
 		return nil

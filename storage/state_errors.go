@@ -119,8 +119,11 @@ func readRecord[T any](tx *bbolt.Tx, table string, key []byte, name string, pars
 
 // newRowWriter returns a writer that reports corrupt blocks as *DamagedError.
 func newRowWriter(tx *bbolt.Tx) *rows.Writer {
-	return rows.NewWriter(tx, func(table, key string, err error) error { return newDamagedError(table, key, err) })
+	return rows.NewWriter(tx, damagedRecord)
 }
+
+// damagedRecord is newDamagedError for the packages below this one.
+func damagedRecord(table, key string, err error) error { return newDamagedError(table, key, err) }
 
 // errFound ends a scan at its first row.
 var errFound = errors.New("found")

@@ -63,6 +63,9 @@ func (f ClusterFormat) omitsSoleNodeRows() bool { return f >= ClusterFormat7 }
 // archivesLowResolution reports whether a metric with low-resolution spans may be archived.
 func (f ClusterFormat) archivesLowResolution() bool { return f >= ClusterFormat9 }
 
+// separatesLayouts reports whether the layout records have a table of their own.
+func (f ClusterFormat) separatesLayouts() bool { return f >= ClusterFormat10 }
+
 // tableLayout identifies the arrangement of the tables in a file of FormatVersion.
 type tableLayout uint8
 

@@ -84,7 +84,7 @@ func (w *archiveWriter) addHashes(kind archive.Kind, names []archive.HashedName,
 
 // archiveMetrics moves the records of some metrics into the archive, and returns them. The numbers
 // ascend, their hashes are in the table, and groups encloses their liveness rows. Their layout records
-// stay in the table of marks too.
+// stay among the marks too.
 func (tx *rowTx) archiveMetrics(numbers []uint32, groups archive.Range) ([]archive.Numbered, error) {
 	records := make([]archive.Numbered, len(numbers))
 	escaped := make(map[string]bool)
@@ -154,7 +154,7 @@ func (tx *rowTx) describeForArchive(reader *metricRowReader, number uint32) (_ *
 		return nil, err
 	}
 
-	m.Layout, err = marks.ReadStored(tx.writer.Tx, layout.Key(window.Metric(m.Row.Name)), damagedIn(rows.TableMarks))
+	m.Layout, err = marks.ReadStored(tx.writer.Tx, layout.Key(window.Metric(m.Row.Name)), damagedRecord)
 	return m, err
 }
 
@@ -191,14 +191,15 @@ func (v *view) summariseLiveness(numbers []uint32, groups archive.Range) ([]live
 	return summaries, err
 }
 
-// deleteLayouts removes the layout records of archived metrics from the table of marks.
+// deleteLayouts removes the layout records of archived metrics from the marks.
 func (tx *rowTx) deleteLayouts(keys []MarkKey) {
 	slices.SortFunc(keys, func(a, b MarkKey) int { return slices.Compare(b[:], a[:]) })
 	keys = slices.Compact(keys)
 
+	table := marks.TablesOf(tx.writer.Tx).Layouts()
 	for i := range keys {
 		tx.yielder.maybeYield(i, deltasPerYield)
-		tx.writer.Delete(rows.TableMarks, keys[i][:])
+		tx.writer.Delete(table, keys[i][:])
 	}
 	tx.newState.markCount -= uint32(len(keys))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -160,6 +161,9 @@ func (f *flushTx) write() error {
 		f.flusher.producers.Replay(h.producerChanges, f.newState.expiryClockMs)
 		f.flusher.producers.Write(f.writer)
 		f.newState.pendingList.write(f.writer)
+	}
+	if f.cluster.Format.separatesLayouts() { // in the transaction that stores the format
+		marks.SeparateLayouts(f.writer)
 	}
 	h.changedMarks.Write(f.writer, f.newState.markCount, func(i int) { f.yielder.maybeYield(i, deltasPerYield) })
 	f.rowsWritten += h.changedMarks.Len()

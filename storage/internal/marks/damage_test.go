@@ -14,14 +14,14 @@ func TestParseRow_ChecksTheLengthOfTheValue(t *testing.T) {
 		payload := append([]byte{2}, make([]byte, length)...) // changed at 1 ms
 		row := rows.AppendChecksum(rows.TableMarks, key[:], payload)
 
-		if _, err := parseRow(key[:], row, nil); (err == nil) != wantValid {
+		if _, err := parseRow(rows.TableMarks, key[:], row, nil); (err == nil) != wantValid {
 			t.Errorf("parseRow with a value of %d bytes = %v, want success: %v", length, err, wantValid)
 		}
 	}
 }
 
 func TestReadValues_ReportsAMissingTable(t *testing.T) {
-	if err := ReadValues(beginTx(t), nil, damaged); !errors.Is(err, rows.ErrNoTable) {
+	if err := ReadValues(beginTx(t), []Read{{}}, damaged); !errors.Is(err, rows.ErrNoTable) {
 		t.Errorf("ReadValues = %v, want %v", err, rows.ErrNoTable)
 	}
 }

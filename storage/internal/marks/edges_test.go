@@ -87,8 +87,11 @@ func TestSharedEdges_LostListDamagesOnlyItsMarks(t *testing.T) {
 	if _, err := Load(tx, 2, damaged); !errors.Is(err, rows.ErrMissing) {
 		t.Errorf("Load = %v, want %v", err, rows.ErrMissing)
 	}
-	if count, layouts := ReadRemains(rowsOf(tx)); len(changes.edges) != 2 || count != 1 || !bytes.HasSuffix(layouts[key], record.Encode()) {
-		t.Errorf("ReadRemains = %d, %x, want only the whole record", count, layouts)
+
+	var remains Remains
+	remains.Add(rows.TableMarks, rows.All(tx.Bucket([]byte(rows.TableMarks))))
+	if len(changes.edges) != 2 || remains.Count != 1 || !bytes.HasSuffix(remains.Layouts[key], record.Encode()) {
+		t.Errorf("the remains are %d marks and %x, want only the whole record", remains.Count, remains.Layouts)
 	}
 }
 
@@ -97,7 +100,7 @@ func FuzzMarkRow(f *testing.F) {
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		parse := func(payload []byte) (change, error) {
 			key := make([]byte, len(Key{}))
-			return parseRow(key, rows.AppendChecksum(rows.TableMarks, key, payload), func(edgesID) []byte { return sharingChange.edges })
+			return parseRow(rows.TableMarks, key, rows.AppendChecksum(rows.TableMarks, key, payload), func(edgesID) []byte { return sharingChange.edges })
 		}
 		if c, err := parse(bytes.Clone(payload)); err == nil {
 			if again, err := parse(c.encode()); err != nil || !bytes.Equal(again.value, c.value) || again.changedMs != c.changedMs {

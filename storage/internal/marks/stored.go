@@ -74,12 +74,13 @@ func (c *Changes) Value(key Key) []byte { return slices.Clip(c.marks[key].value)
 
 // Write stores the changes, after which the file has markCount marks. It calls onRow before each row.
 func (c *Changes) Write(w *rows.Writer, markCount uint32, onRow func(i int)) {
+	tables := TablesOf(w.Tx)
 	for i, key := range slices.SortedFunc(maps.Keys(c.marks), func(a, b Key) int { return bytes.Compare(a[:], b[:]) }) {
 		onRow(i)
 		if m := c.marks[key]; m.value != nil {
-			w.Put(rows.TableMarks, key[:], m.encode())
+			w.Put(tables.Of(key), key[:], m.encode())
 		} else {
-			w.Delete(rows.TableMarks, key[:])
+			w.Delete(tables.Of(key), key[:])
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.edges)) {
@@ -90,7 +91,7 @@ func (c *Changes) Write(w *rows.Writer, markCount uint32, onRow func(i int)) {
 		}
 	}
 	// drop the empty table, so that releases without marks can read the file
-	if len(c.marks) > 0 && markCount == 0 && w.Err == nil {
+	if len(c.marks) > 0 && markCount == 0 && !tables.hasLayoutsApart && w.Err == nil {
 		w.Err = w.Tx.DeleteBucket([]byte(rows.TableMarks))
 	}
 }
@@ -121,8 +122,8 @@ func (c change) encode() []byte {
 }
 
 // parseRow decodes the row of a mark, and copies its value. edgesOf returns a shared list, or nil.
-func parseRow(key, row []byte, edgesOf func(edgesID) []byte) (c change, err error) {
-	payload, err := rows.VerifyChecksum(rows.TableMarks, key, row)
+func parseRow(table string, key, row []byte, edgesOf func(edgesID) []byte) (c change, err error) {
+	payload, err := rows.VerifyChecksum(table, key, row)
 	if err != nil {
 		return c, err
 	}
@@ -160,24 +161,36 @@ func readEdges(table iter.Seq2[[]byte, []byte]) func(edgesID) []byte {
 	return func(id edgesID) []byte { return lists[id] }
 }
 
-// ReadRemains counts the readable marks among the rows of a damaged table. It also returns the layout
-// records, as payloads that need no other row.
-func ReadRemains(table iter.Seq2[[]byte, []byte]) (count uint32, layouts map[Key][]byte) {
-	edgesOf, layouts := readEdges(table), make(map[Key][]byte)
+// Remains describes the readable marks of a damaged file.
+type Remains struct {
+	Count   uint32
+	Layouts map[Key][]byte // the layout records, as payloads that need no other row
+
+	edgesOf func(edgesID) []byte
+}
+
+// Add reads the rows of a table. The tables must come in the order of Tables.All.
+func (r *Remains) Add(name string, table iter.Seq2[[]byte, []byte]) {
+	if name == rows.TableMarks {
+		r.edgesOf = readEdges(table)
+		r.Layouts = make(map[Key][]byte)
+	}
+
 	for key, row := range table {
-		if m, err := parseRow(key, row, edgesOf); err == nil {
-			count++
+		if m, err := parseRow(name, key, row, r.edgesOf); err == nil {
+			r.Count++
 			if layout.IsKey(Key(key)) {
-				layouts[Key(key)] = change{value: m.value, changedMs: m.changedMs}.encode()
+				r.Layouts[Key(key)] = change{value: m.value, changedMs: m.changedMs}.encode()
 			}
 		}
 	}
-	return count, layouts
 }
 
-// Load loads the marks of a file, and checks that there are n of them. damaged builds the error for
-// a corrupt record.
-func Load(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) (*Table, error) {
+// DamagedFunc builds the error for a corrupt record.
+type DamagedFunc func(table, key string, err error) error
+
+// Load loads the marks of a file, and checks that there are n of them.
+func Load(tx *bbolt.Tx, n uint32, damaged DamagedFunc) (*Table, error) {
 	list := NewTable()
 	err := eachMark(tx, n, damaged, func(key Key, m change) {
 		id := edgesID(markChecksum(m.edges))
@@ -193,30 +206,42 @@ func Load(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) (*T
 }
 
 // Check returns the error of Load without building a Table.
-func Check(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error) error {
+func Check(tx *bbolt.Tx, n uint32, damaged DamagedFunc) error {
 	return eachMark(tx, n, damaged, func(Key, change) {})
 }
 
-func eachMark(tx *bbolt.Tx, n uint32, damaged func(key string, err error) error, fn func(Key, change)) error {
-	var previous []byte
-	table := rows.All(tx.Bucket([]byte(rows.TableMarks)))
-	count, edgesOf := uint32(0), readEdges(table)
-	for key, row := range table {
-		if len(key) == edgesKeySize && edgesOf(edgesID(binary.BigEndian.Uint32(key))) != nil {
-			continue
+func eachMark(tx *bbolt.Tx, n uint32, damaged DamagedFunc, fn func(Key, change)) error {
+	tables := TablesOf(tx)
+	edgesOf := readEdges(rows.All(tx.Bucket([]byte(rows.TableMarks))))
+
+	var count uint32
+	for _, table := range tables.All() {
+		var previous []byte
+		for key, row := range rows.All(tx.Bucket([]byte(table))) {
+			if table == rows.TableMarks && len(key) == edgesKeySize && edgesOf(edgesID(binary.BigEndian.Uint32(key))) != nil {
+				continue
+			}
+
+			m, err := parseRow(table, key, row, edgesOf)
+			switch {
+			case err != nil:
+			case bytes.Compare(key, previous) <= 0:
+				err = rows.ErrOrder
+			case tables.Of(Key(key)) != table:
+				err = errors.New("record is in the wrong table")
+			}
+			if err != nil {
+				return damaged(table, "key "+rows.KeyText(key), err)
+			}
+
+			fn(Key(key), m)
+			count++
+			previous = key
 		}
-		m, err := parseRow(key, row, edgesOf)
-		if err == nil && bytes.Compare(key, previous) <= 0 {
-			err = rows.ErrOrder
-		}
-		if err != nil {
-			return damaged("key "+rows.KeyText(key), err)
-		}
-		fn(Key(key), m)
-		count, previous = count+1, key
 	}
+
 	if count != n {
-		return damaged("all", fmt.Errorf("table has %d records, want %d", count, n))
+		return damaged(rows.TableMarks, "all", fmt.Errorf("file has %d records, want %d", count, n))
 	}
 	return nil
 }
@@ -236,24 +261,32 @@ type Read struct {
 
 // ReadValues reads values from the file. A value with another checksum counts as corrupt, although a
 // later flush may have replaced it.
-func ReadValues(tx *bbolt.Tx, reads []Read, damaged func(key string, err error) error) error {
-	table := tx.Bucket([]byte(rows.TableMarks))
-	if table == nil {
-		return damaged("all", rows.ErrNoTable)
-	}
-	cursor := table.Cursor()
+func ReadValues(tx *bbolt.Tx, reads []Read, damaged DamagedFunc) error {
+	tables := TablesOf(tx)
+	cursors := make(map[string]*bbolt.Cursor, 2)
 	for i := range reads {
 		m := &reads[i]
+		name := tables.Of(m.Key)
+		cursor := cursors[name]
+		if cursor == nil {
+			table := tx.Bucket([]byte(name))
+			if table == nil {
+				return damaged(name, "all", rows.ErrNoTable)
+			}
+			cursor = table.Cursor()
+			cursors[name] = cursor
+		}
+
 		key, row := cursor.Seek(m.Key[:])
 		if !bytes.Equal(key, m.Key[:]) {
 			row = nil
 		}
-		stored, err := parseRow(m.Key[:], row, func(edgesID) []byte { return m.Version.edges })
+		stored, err := parseRow(name, m.Key[:], row, func(edgesID) []byte { return m.Version.edges })
 		if err == nil && markChecksum(stored.value) != m.Version.checksum {
 			err = errors.New("stored value differs from the value that was written")
 		}
 		if err != nil {
-			return damaged("key "+rows.KeyText(m.Key[:]), err)
+			return damaged(name, "key "+rows.KeyText(m.Key[:]), err)
 		}
 		*m.Into = stored.value
 	}
@@ -268,27 +301,31 @@ type Stored struct {
 
 // Write stores the mark in a file that has no Table in memory.
 func (s Stored) Write(to *rows.Writer, key Key) {
-	to.Put(rows.TableMarks, key[:], change{value: s.Value, changedMs: s.ChangedMs}.encode())
+	to.Put(TablesOf(to.Tx).Of(key), key[:], change{value: s.Value, changedMs: s.ChangedMs}.encode())
 }
 
 // ReadStored reads a mark from the file without the help of a Table.
-func ReadStored(tx *bbolt.Tx, key Key, damaged func(key string, err error) error) (Stored, error) {
-	table := tx.Bucket([]byte(rows.TableMarks))
-	if table == nil {
-		return Stored{}, nil
+func ReadStored(tx *bbolt.Tx, key Key, damaged DamagedFunc) (Stored, error) {
+	get := func(table string, key []byte) []byte {
+		if t := tx.Bucket([]byte(table)); t != nil {
+			return t.Get(key)
+		}
+		return nil
 	}
-	row := table.Get(key[:])
+
+	table := TablesOf(tx).Of(key)
+	row := get(table, key[:])
 	if row == nil {
 		return Stored{}, nil
 	}
 
-	m, err := parseRow(key[:], row, func(id edgesID) []byte {
+	m, err := parseRow(table, key[:], row, func(id edgesID) []byte {
 		// A corrupt list is nil, which parseRow reports.
-		encoded, _ := rows.VerifyChecksum(rows.TableMarks, id.key(), table.Get(id.key()))
+		encoded, _ := rows.VerifyChecksum(rows.TableMarks, id.key(), get(rows.TableMarks, id.key()))
 		return encoded
 	})
 	if err != nil {
-		return Stored{}, damaged("key "+rows.KeyText(key[:]), err)
+		return Stored{}, damaged(table, "key "+rows.KeyText(key[:]), err)
 	}
 	return Stored{m.value, m.changedMs}, nil
 }

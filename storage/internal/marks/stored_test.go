@@ -32,7 +32,7 @@ func beginTx(t *testing.T) *bbolt.Tx {
 	return tx
 }
 
-func damaged(_ string, err error) error { return err }
+func damaged(_, _ string, err error) error { return err }
 
 func TestChanges_AreWrittenAndLoaded(t *testing.T) {
 	tx := beginTx(t)

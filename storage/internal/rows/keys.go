@@ -22,9 +22,11 @@ const (
 	TableNodes     = "catalogue/nodes"   // node number -> node ID
 	TableSeries    = "catalogue/series"  // metric and node number -> counters of that series
 	TableProducers = "producers"         // the deduplication table, with up to 16 producers per value
-	// mark key -> the mark's time of last change and its value. The table exists only while there
-	// are marks.
+	// mark key -> the mark's time of last change and its value. Below cluster format 10, the table
+	// exists only while there are marks.
 	TableMarks = "marks"
+	// TableLayouts is like TableMarks, and holds the layout records from cluster format 10 on.
+	TableLayouts = "layouts"
 	// log index -> a record of the pending list. The table exists only while it has rows.
 	TablePending = "pending"
 	PrefixNodes  = "nodes/"

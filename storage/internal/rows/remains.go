@@ -74,6 +74,9 @@ func (t damagedTable) measure(records keysAndValues) (valid, unreadable int, mat
 			unreadable++
 		}
 	}
+	if t.digest == emptyDigest {
+		return valid, unreadable, valid+unreadable == 0
+	}
 	return valid, unreadable, t.digest > digestOmitted && bits.OnesCount64(uint64(d^t.digest)) <= 1 // the digest may have the flipped bit
 }
 

@@ -13,7 +13,7 @@ import (
 // fillPercentOf returns how full a page of a table is left when it splits.
 func fillPercentOf(table string) float64 {
 	switch {
-	case table == TableMarks, table == TableArchivedHashes:
+	case table == TableMarks, table == TableLayouts, table == TableArchivedHashes:
 		// These arrive in random key order. With full pages, each split would leave a nearly empty
 		// one, and 100,000 marks would take 1.8 times the space (BenchmarkMarked).
 		return 0.5
