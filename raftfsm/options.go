@@ -160,6 +160,10 @@ type Options struct {
 	// locally. It must not block on the Node.
 	OnEntry func(EntryInfo)
 
+	// OnDelete, if not nil, is called for every delete that this member applies. It is called with nil for a
+	// snapshot or repair, which may include any delete. It must not block on the Node.
+	OnDelete func(*storage.Deletion)
+
 	// OnFatal is called once, from any goroutine, when the member must stop: after a failed write,
 	// an unreadable log entry, or ErrRemoved. It should exit the process and must not block on the
 	// Node. The default panics.

@@ -97,3 +97,21 @@ func RemoveReceivedSnapshots(group string) error {
 // CompactionCopyBytes returns the size of the temporary copy that storage writes while it compacts the state
 // file in dir, or 0 if there is none.
 func CompactionCopyBytes(dir string) int64 { return fileops.Size(StatePath(dir) + ".compact") }
+
+// DamagedStatePath returns the path under which storage keeps the last damaged state file that was replaced.
+func DamagedStatePath(dir string) string { return StatePath(dir) + ".damaged" }
+
+// RemoveDamagedState durably deletes the file at DamagedStatePath, and returns its size, or 0 if there is none.
+func RemoveDamagedState(dir string) (sizeBytes int64, err error) {
+	path := DamagedStatePath(dir)
+	sizeBytes = fileops.Size(path)
+
+	err = os.Remove(path)
+	if errors.Is(err, os.ErrNotExist) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	return sizeBytes, fileops.SyncDir(GroupDir(dir))
+}

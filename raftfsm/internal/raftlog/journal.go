@@ -106,6 +106,18 @@ func (j *journal) reset(magic string) error {
 	return nil
 }
 
+// wipe discards the journal's content, and overwrites it with zeros.
+func (j *journal) wipe() error {
+	// After a crash, a zeroed frame before a valid one would count as damage. The new salt leaves no valid frame.
+	if err := j.reset(journalMagic); err != nil {
+		return err
+	}
+	if _, err := j.file.WriteAt(make([]byte, journalSize-journalPageSize), journalPageSize); err != nil {
+		return err
+	}
+	return fileops.Datasync(j.file)
+}
+
 // maxFrameSize returns an upper bound on the journal space that an append of entries takes,
 // including the padding to a whole page.
 func maxFrameSize(entries []*raft.Log) (n int64) {

@@ -342,6 +342,20 @@ func (s *Store) DeleteRange(lo, hi uint64) error {
 	})
 }
 
+// WipeJournals moves the entries of both journals to raft.db, and overwrites the journals with zeros. A reset alone
+// leaves the bytes of their old entries. Appends wait meanwhile.
+func (s *Store) WipeJournals() error {
+	return s.withWriteLock(func() error {
+		if err := s.storeInBolt(nil); err != nil {
+			return err
+		}
+		if err := errors.Join(s.activeJournal.wipe(), s.spareJournal.wipe()); err != nil {
+			return err
+		}
+		return s.activeJournal.append(nil, s.db.commitIndex.Load()) // the wipe has erased the commit index
+	})
+}
+
 // GetLog reads an entry.
 func (s *Store) GetLog(index uint64, entry *raft.Log) error {
 	if s.cache.get(index, entry) {

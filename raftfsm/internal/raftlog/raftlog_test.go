@@ -217,6 +217,37 @@ func TestStore_CommitIndexTermAndVoteSurviveACrash(t *testing.T) {
 	}
 }
 
+func TestWipeJournals_KeepsOnlyTheLog(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	l := testLog(t, dir)
+
+	// Both journals get entries, and a reset leaves their bytes.
+	const size = largeEntryBytes - 1
+	last := uint64(journalSize/size + 3)
+	for i := range last {
+		appendEntries(t, l, entryOf(i+1, size))
+	}
+	l.AdvanceCommitted(last)
+	if err := errors.Join(l.DeleteRange(1, last-2), l.WipeJournals()); err != nil {
+		t.Fatal(err)
+	}
+	for _, name := range journalFiles {
+		b, err := os.ReadFile(filepath.Join(dir, name))
+		if used := len(bytes.TrimRight(b, "\x00")); err != nil || used > journalPageSize+64 {
+			t.Errorf("%s uses %d bytes (%v), want only a header and a commit index", name, used, err)
+		}
+	}
+
+	l.Abandon()
+	l = testLog(t, dir)
+	defer l.Close()
+	checkLog(t, l, []*raft.Log{entryOf(last-1, size), entryOf(last, size)})
+	if got := l.Committed(); got != last {
+		t.Errorf("Committed after a crash = %d, want %d", got, last)
+	}
+}
+
 // Installing a snapshot makes the log continue at a later index.
 func TestStore_AppendAfterAGap(t *testing.T) {
 	t.Parallel()

@@ -122,3 +122,12 @@ func TestCompact_SyncsAroundTheRename(t *testing.T) {
 		return func() error { return Compact(dir) }
 	}, "raft.db.compact", logDirSync)
 }
+
+// Each journal is reset before it is zeroed. The last sync stores the commit index.
+func TestWipeJournals_SyncsTheResetFirst(t *testing.T) {
+	testenv.CheckSyncs(t, func(dir string) func() error {
+		l := testLog(t, dir)
+		t.Cleanup(func() { l.Abandon() })
+		return l.WipeJournals
+	}, "raft.journal-0", "raft.journal-0", "raft.journal-1", "raft.journal-1", "raft.journal-0")
+}

@@ -1,0 +1,195 @@
+package raftfsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+)
+
+// purgeCatchUpTimeout is how long a purge waits for this member, and then for the others, to apply the end of a
+// sweep. A shorter wait fails more often under load. A longer one delays the report of a member that is stuck.
+const purgeCatchUpTimeout = 30 * time.Second
+
+// ErrNoSpace means that a file was not compacted because its copy would leave too little free disk
+// space.
+var ErrNoSpace = errors.New("raftfsm: not enough free disk to compact")
+
+// Compact rewrites the state file of this member without its free pages. It returns ErrNoSpace if
+// the copy would leave less than Options.MinFreeDisk free.
+//
+// Queries and writes continue meanwhile, but flushes wait. If a full head grows by more than
+// Options.Storage.HeadLimit, a leader rejects writes with ErrOverloaded.
+//
+// Cancelling ctx ends the wait for a running flush, but does not stop the copy.
+func (n *Node) Compact(ctx context.Context) (Compaction, error) {
+	if n.closing.Load() {
+		return Compaction{}, ErrClosed
+	}
+	before := n.db.PageBytes()
+	need := n.db.SizeBytes() - n.db.FreeBytes() + max(0, n.o.MinFreeDisk)
+	if free := n.o.freeDiskBytes(n.dir); free >= 0 && free < need {
+		const advice = "new values reuse the space of deleted ones even without a compaction"
+		return Compaction{}, fmt.Errorf("%w: %d bytes are free, %d are needed; %s", ErrNoSpace, free, need, advice)
+	}
+
+	began := time.Now()
+	defer progress.Log(n.log, "compacting the state file", func() []any { return []any{"bytes", n.CompactionCopyBytes()} })()
+	if err := n.db.Compact(ctx); err != nil {
+		return Compaction{}, fmt.Errorf("raftfsm: compact: %w", err)
+	}
+	return Compaction{Before: before, After: n.db.PageBytes(), Took: time.Since(began)}, nil
+}
+
+// CompactionCopyBytes returns the size of the copy that a running Compact has written so far, or 0.
+func (n *Node) CompactionCopyBytes() int64 { return datadir.CompactionCopyBytes(n.o.Dir) }
+
+// PreparePurge runs EraseUnusedNames, and then commits an entry without data, with which a purged log can begin.
+// It returns the same errors.
+func (n *Node) PreparePurge(ctx context.Context) (Erasure, error) {
+	erasure, err := n.EraseUnusedNames(ctx)
+	if err != nil || !erasure.Enabled {
+		return erasure, err
+	}
+
+	// A log keeps its last applied entry, which may be the delete itself.
+	return erasure, n.commitCommand(ctx, codec.KindTick, codec.EncodeTick)
+}
+
+// Purge is the result of Node.Purge.
+type Purge struct {
+	State, Log Compaction
+	// DamagedBytes is the size of the state.db.damaged that was removed, or 0.
+	DamagedBytes int64
+	// Incomplete, if not nil, says why the files may still hold erased names, and what to do about it.
+	Incomplete error
+	// Replacements is the result of StateReplacements before the state file was copied.
+	Replacements uint64
+}
+
+// Purge removes the bytes of erased names from all files of this member. index is the Erasure.Index of PreparePurge.
+// It runs Compact, whose errors it returns, removes state.db.damaged, and rewrites the log without the entries up to
+// index. It keeps the entries that another member needs, and reports that in Purge.Incomplete.
+func (n *Node) Purge(ctx context.Context, index uint64) (p Purge, err error) {
+	catchUp, cancel := context.WithTimeout(ctx, purgeCatchUpTimeout)
+	defer cancel()
+	if err := n.db.WaitApplied(catchUp, index+1); err != nil {
+		p.Incomplete = fmt.Errorf("it has not applied the erasure (%w); wait until it has caught up", err)
+		p.State, err = n.Compact(ctx)
+		return p, err
+	}
+
+	// Only a flush takes the deleted rows and the old state record out of the file.
+	if err := errors.Join(n.db.Flush(ctx), n.flushRemovals(ctx)); err != nil {
+		return p, fmt.Errorf("raftfsm: compact: %w", err)
+	}
+	p.Replacements = n.StateReplacements()
+	if p.State, err = n.Compact(ctx); err != nil {
+		return p, err
+	}
+
+	// The copy has shown that the state file is intact, so nothing needs its damaged predecessor.
+	if p.DamagedBytes, err = datadir.RemoveDamagedState(n.o.Dir); err != nil {
+		return p, fmt.Errorf("raftfsm: compact: %w", err)
+	}
+
+	if err := n.truncator.runExclusively(ctx, func() error { return n.truncator.purgeLog(index, &p) }); err != nil {
+		return p, fmt.Errorf("raftfsm: compact log: %w", err)
+	}
+	return p, nil
+}
+
+// StateReplacements counts the snapshots and repairs that have replaced the state file since the start. Such a file
+// has the free pages of another member, and so undoes a Purge.
+func (n *Node) StateReplacements() uint64 {
+	return n.counters.snapshotsInstalled.Load() + n.repairer.repairCount.Load()
+}
+
+// LastRemovalIndex returns the log index of the last delete, quarantine or release that this member has applied
+// since its start, or 0.
+func (n *Node) LastRemovalIndex() uint64 { return n.fsm.lastRemovalIndex.Load() }
+
+// purgeLog deletes the entries up to index, which the state file has, and leaves no bytes of any deleted entry in the
+// files. It sets p.Log and p.Incomplete. Only the goroutine of run may call it.
+func (t *truncator) purgeLog(index uint64, p *Purge) error {
+	began := time.Now()
+	path := filepath.Join(t.dir, raftlog.FileName)
+	p.Log.Before = fileops.Size(path)
+	defer func() { p.Log.After, p.Log.Took = fileops.Size(path), time.Since(began) }()
+
+	// A member that needed a deleted entry would get a snapshot, with the free pages of its sender.
+	keep, err := t.awaitPeers(index + 1)
+	if err != nil {
+		return err
+	}
+	if err := t.snapshotWithTrailing(t.ctx, keep, 0); err != nil {
+		return err
+	}
+	if first := t.logStore.CachedFirstIndex(); first <= index {
+		p.Incomplete = t.explainKeptLog(index, first)
+	}
+
+	// Every truncation, also an earlier one, leaves its entries in free pages.
+	_, logBytes := t.logStore.Size()
+	need := 2*logBytes + max(0, t.o.MinFreeDisk)
+	if free := t.o.freeDiskBytes(t.dir); free >= 0 && free < need {
+		p.Incomplete = fmt.Errorf("a copy of its log needs %s of free disk, and it has %s; add disk space", formatMiB(need), formatMiB(free))
+		return nil
+	}
+	for shrunk := false; !shrunk; { // it gives up only if a new leader deletes entries meanwhile
+		if shrunk, err = t.logStore.Shrink(t.ctx); err != nil {
+			return err
+		}
+	}
+
+	return t.logStore.WipeJournals()
+}
+
+// awaitPeers waits until the members that respond have applied the entry at index. It returns index, or an earlier
+// one that the log must keep for another member.
+func (t *truncator) awaitPeers(index uint64) (keep uint64, err error) {
+	deadline := time.Now().Add(purgeCatchUpTimeout)
+	for {
+		keep = t.firstIndexNeededByPeers()
+		if keep == 0 || keep >= index {
+			return index, nil
+		}
+
+		isWorthWaiting := false
+		for _, p := range t.progressByPeer {
+			isWorthWaiting = isWorthWaiting || p.appliedIndex < index && p.absentSince.IsZero()
+		}
+		if !isWorthWaiting || time.Now().After(deadline) {
+			return keep, nil
+		}
+		if err := t.pause(t.ctx, catchUpCheckInterval, nil); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// explainKeptLog returns the reason why the log still begins at first, instead of after index.
+func (t *truncator) explainKeptLog(index, first uint64) error {
+	var ids []string
+	for server, p := range t.progressByPeer {
+		if p.appliedIndex <= index {
+			ids = append(ids, roster.MemberID(server))
+		}
+	}
+	if len(ids) == 0 {
+		return fmt.Errorf("its log still begins at entry %d", first)
+	}
+
+	slices.Sort(ids)
+	return fmt.Errorf("it keeps its log for an absent or lagging member (%s); let that member catch up, or remove it", strings.Join(ids, ", "))
+}

@@ -1,0 +1,199 @@
+package raftfsm
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
+	"github.com/distributed-median-tracker/dmt/storage"
+)
+
+const secretNode = "zq7secret"
+
+// deleteSecretNode ingests values of secretNode and of another node, and deletes the former.
+func deleteSecretNode(c *testCluster) {
+	c.t.Helper()
+	c.ingestMany(1, 1, 3, "n", 1)
+	c.ingestMany(2, 1, 3, secretNode, 1)
+	if _, err := c.leader().running().Delete(c.t.Context(), Delete{Metric: "m", Nodes: []string{secretNode}}); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func purge(c *testCluster, m *testMember) Purge {
+	c.t.Helper()
+	erasure, err := c.leader().running().PreparePurge(c.t.Context())
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	p, err := m.running().Purge(c.t.Context(), erasure.Index)
+	if err != nil {
+		c.t.Fatalf("Purge of %s: %v", m.id, err)
+	}
+	return p
+}
+
+// logFilesWithSecret returns the files of a member's log that contain secretNode.
+func logFilesWithSecret(t *testing.T, m *testMember) []string {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join(datadir.GroupDir(m.dir), "raft.*"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.DeleteFunc(paths, func(path string) bool {
+		b, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return !bytes.Contains(b, []byte(secretNode))
+	})
+}
+
+// The second delete erases nothing, and is the last entry before the purge. A kill afterwards loses nothing, and no
+// member needs a snapshot.
+func TestPurge_LeavesNoNameInTheLog(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		for round := range 2 {
+			deleteSecretNode(c)
+			if round == 1 { // a restart moves the entries from the journals to raft.db
+				c.followers()[0].stop()
+				c.startAll()
+			}
+
+			for _, m := range c.members {
+				if len(logFilesWithSecret(t, m)) == 0 && m == c.leader() {
+					t.Fatalf("the log of %s lacks the name before the purge", m.id)
+				}
+				if p := purge(c, m); p.Incomplete != nil || p.Log.After == 0 || p.State.After == 0 {
+					t.Errorf("Purge of %s = %+v, want both files compacted", m.id, p)
+				}
+				if files := logFilesWithSecret(t, m); len(files) > 0 {
+					t.Errorf("round %d: %v still hold the name", round, files)
+				}
+			}
+		}
+
+		c.ingestMany(1, 4, 5, "n", 1)
+		for _, m := range c.members {
+			if n := m.running().StateReplacements(); n != 0 {
+				t.Errorf("%s has installed %d snapshots, want 0", m.id, n)
+			}
+			m.kill()
+		}
+		c.startAll()
+		c.awaitCounts(map[string]uint64{"n": 5})
+	})
+}
+
+func TestPurge_KeepsTheLogForAnAbsentMember(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		away := c.followers()[0]
+		away.kill()
+		deleteSecretNode(c)
+		if p := purge(c, c.leader()); !strings.Contains(fmt.Sprint(p.Incomplete), "("+away.id+")") {
+			t.Errorf("Purge.Incomplete = %v, want it to name %s", p.Incomplete, away.id)
+		}
+
+		n := away.start()
+		c.awaitCounts(map[string]uint64{"n": 3})
+		if p := purge(c, c.leader()); p.Incomplete != nil || n.StateReplacements() != 0 {
+			t.Errorf("after the return, Purge.Incomplete = %v with %d snapshots, want neither", p.Incomplete, n.StateReplacements())
+		}
+	})
+}
+
+// A member that responds but gets no entries for a while delays the purge of any member, and fails it in the end.
+func TestPurge_WaitsForALaggingMember(t *testing.T) {
+	var lagging atomic.Value
+	lagging.Store("")
+	drop := dropAppends(func(to raft.ServerAddress, req *raft.AppendEntriesRequest) bool {
+		return string(to) == lagging.Load() && len(req.Entries) > 0
+	})
+	bubble(t, func(t *testing.T) {
+		c := startInmemCluster(t, 3, drop)
+		slow := c.followers()[0]
+		for _, m := range []*testMember{c.leader(), slow} {
+			lagging.Store(slow.running().Address())
+			if p := purge(c, m); p.Incomplete == nil {
+				t.Errorf("Purge of %s with a stuck member is complete, want it incomplete", m.id)
+			}
+
+			time.AfterFunc(5*time.Second, func() { lagging.Store("") })
+			if p := purge(c, m); p.Incomplete != nil {
+				t.Errorf("Purge of %s with a member that catches up: %v, want it complete", m.id, p.Incomplete)
+			}
+		}
+	})
+}
+
+func TestPurge_RemovesTheDamagedFile(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		m := c.leader()
+		if err := os.WriteFile(datadir.DamagedStatePath(m.dir), []byte(secretNode), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for _, want := range []int64{int64(len(secretNode)), 0} {
+			if p := purge(c, m); p.DamagedBytes != want {
+				t.Errorf("Purge.DamagedBytes = %d, want %d", p.DamagedBytes, want)
+			}
+		}
+	})
+}
+
+// The log has a check of its own, so that the state file is compacted even if both copies would not fit.
+func TestPurge_NeedsRoomForTheCopyOfTheLog(t *testing.T) {
+	disks := new(testDisks)
+	inBubble(t, 1, disks.tune, func(t *testing.T, c *testCluster) {
+		m := c.leader()
+		n := m.running()
+		disks.set(n.o.MinFreeDisk+1, m)
+
+		var p Purge
+		err := n.truncator.runExclusively(t.Context(), func() error { return n.truncator.purgeLog(1, &p) })
+		if err != nil || !strings.Contains(fmt.Sprint(p.Incomplete), "add disk space") {
+			t.Errorf("purgeLog on a nearly full disk = %v, %v, want advice to add disk space", err, p.Incomplete)
+		}
+	})
+}
+
+func TestOnDelete_ReportsDeletesAndSnapshots(t *testing.T) {
+	inBubble(t, 3, func(o *Options) { o.TrailingLogs = 1 }, func(t *testing.T, c *testCluster) {
+		var deletes, unknown atomic.Int64
+		count := func(o *Options) {
+			o.OnDelete = func(d *storage.Deletion) {
+				if d == nil {
+					unknown.Add(1)
+				} else {
+					deletes.Add(1)
+				}
+			}
+		}
+
+		away := c.followers()[0]
+		away.kill()
+		c.ingestMany(1, 1, 3, "n", 1)
+		if err := c.leader().running().Snapshot(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		n := away.start(count)
+		c.awaitCounts(map[string]uint64{"n": 3})
+		deleteSecretNode(c)
+
+		eventually(t, 10*time.Second, func() string {
+			if deletes.Load() != 1 || unknown.Load() != 1 || n.StateReplacements() != 1 || n.LastRemovalIndex() == 0 {
+				return fmt.Sprintf("%d deletes, %d unknown, %d replacements, the last removal at %d, want one each",
+					deletes.Load(), unknown.Load(), n.StateReplacements(), n.LastRemovalIndex())
+			}
+			return ""
+		})
+	})
+}
