@@ -89,9 +89,13 @@ type Compaction struct {
 	ID            string // ID of the compacted member
 	Before, After int64  // size of the state file in bytes
 	Took          time.Duration
+
+	// Incomplete, if not empty, says why the member may still hold the names of deleted label sets and nodes.
+	Incomplete string
 }
 
-// Compact rewrites a member's state file to release unused space, and returns when that is done. It
+// Compact rewrites a member's files without their unused space, and without the names of the label sets and
+// nodes whose values have all been deleted. It returns when that is done. It
 // acts on the member at the first address passed to New, which keeps serving queries and writes
 // meanwhile. It returns ErrUnavailable if the member does not respond for 30 s.
 func (c *Client) Compact(ctx context.Context) (Compaction, error) {
@@ -101,20 +105,33 @@ func (c *Client) Compact(ctx context.Context) (Compaction, error) {
 // CompactWithProgress is Compact. While the member works, it calls progress every few seconds with the size of
 // the copy so far. progress may be nil.
 func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBytes int64)) (Compaction, error) {
+	r, err := internalClient{c}.Compact(ctx, 0, progress)
+	if err != nil {
+		return Compaction{}, err
+	}
+
+	done := Compaction{
+		ID: r.GetId(), Before: r.GetBytesBefore(), After: r.GetBytesAfter(), Took: time.Duration(r.GetTookMs()) * time.Millisecond,
+		Incomplete: r.GetIncomplete(),
+	}
+	if r.GetErasure() == nil && done.Incomplete == "" {
+		done.Incomplete = "names are erased only from cluster format 10 on"
+	}
+	return done, nil
+}
+
+func (c internalClient) Compact(ctx context.Context, run uint64, progress func(copiedBytes int64)) (*dmtv1.CompactResponse, error) {
 	target := c.conn.members.firstConfigured
-	for run := uint64(0); ; {
+	for {
 		// The member responds every few seconds while it works. The timeout bounds one poll, and
 		// ctx bounds the whole compaction.
 		pollCtx, cancel := context.WithTimeout(ctx, callTimeout)
-		r, err := callUnaryFunc(pollCtx, c, func(ctx context.Context, _ *member) (*dmtv1.CompactResponse, error) {
+		r, err := callUnaryFunc(pollCtx, c.Client, func(ctx context.Context, _ *member) (*dmtv1.CompactResponse, error) {
 			return target.Compact(ctx, &dmtv1.CompactRequest{Run: run})
 		})
 		cancel()
-		if err != nil {
-			return Compaction{}, err
-		}
-		if r.GetDone() {
-			return Compaction{ID: r.GetId(), Before: r.GetBytesBefore(), After: r.GetBytesAfter(), Took: time.Duration(r.GetTookMs()) * time.Millisecond}, nil
+		if err != nil || r.GetDone() {
+			return r, err
 		}
 		run = r.GetRun()
 

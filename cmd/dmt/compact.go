@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -27,22 +30,27 @@ func newCompactCmd(s cli.Streams) *cobra.Command {
 	a := &compactArgs{}
 	cmd := &cobra.Command{
 		Use:   "compact",
-		Short: "Reclaim unused disk space from a member's state file",
-		Long: `Compact rewrites a member's state file without its free space. It compacts the member at
---addr, or with --all every member in turn.
+		Short: "Reclaim unused disk space, and erase the names of deleted data",
+		Long: `Compact rewrites a member's state file and Raft log without their free space. It compacts the
+member at --addr, or with --all every member in turn.
+
+It also erases the names of the metrics, label sets and nodes whose values have all been
+deleted, and counts the deleted names that must stay. For that, it truncates the log, and
+removes the file state.db.damaged that a repair has left. If a member may still hold erased
+names, because there is no leader or a member is absent, the command says so, and fails
+with --all. Names are erased only from cluster format 10 on.
 
 Queries and writes continue, but the member does not flush until the copy is complete. A
 leader whose memory buffer fills up in that time rejects writes temporarily. The copy
 needs free disk space equal to the data in the file, on top of --min-free-disk. The command
 waits as long as the copy grows. If it gives up or is interrupted, the member continues.
 
-Compaction is rarely needed. Free space is reused, and a member compacts its file at
-startup if more than half of it is free. The reported sizes omit the unwritten end of a
-file, so "ls -l" may show about 16 MiB more.
+Disk space rarely needs a compaction. Free space is reused, and a member compacts its file at
+startup if more than half of it is free. The reported sizes omit the unwritten end of the
+state file, so "ls -l" may show about 16 MiB more.
 
-With --dir, compact works on a stopped member and also compacts its Raft log, which
-cannot be done online. Like "dmt serve", it migrates a directory of an older
-layout; the release that wrote it cannot use it afterwards.`,
+With --dir, compact works on a stopped member, and erases no names. Like "dmt serve", it
+migrates a directory of an older layout; the release that wrote it cannot use it afterwards.`,
 		Example: "  dmt compact --all\n  dmt compact --addr 127.0.0.1:7171\n  dmt compact --dir dmt-data",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return runCompact(cmd.Context(), s, a) },
@@ -64,20 +72,21 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 		return err
 	}
 
+	compact := compactMembers
+	if a.dir != "" {
+		compact = compactDir
+	}
+	files, err := compact(ctx, s, a)
+	if len(files) == 0 {
+		return err
+	}
+
 	t := cli.Table{Header: []string{"member", "file", "bytes_before", "bytes_after", "took"}}
 	var list []proto.Message
-	add := func(member, file string, c raftfsm.Compaction) {
-		t.Add(member, file, a.Bytes(c.Before), a.Bytes(c.After), fmt.Sprint(c.Took.Round(time.Millisecond)))
-		list = append(list, &dmtv1.CompactResponse{Id: member, File: file, Done: true, BytesBefore: c.Before, BytesAfter: c.After, TookMs: c.Took.Milliseconds()})
-	}
-	var err error
-	if a.dir != "" {
-		err = compactDir(ctx, s, a, add)
-	} else {
-		err = compactMembers(ctx, s, a, add)
-	}
-	if len(list) == 0 {
-		return err
+	for _, f := range files {
+		took := time.Duration(f.GetTookMs()) * time.Millisecond
+		t.Add(f.GetId(), f.GetFile(), a.Bytes(f.GetBytesBefore()), a.Bytes(f.GetBytesAfter()), took.String())
+		list = append(list, f)
 	}
 	if writeErr := a.WriteList(s.Out, t, "compacted", list); writeErr != nil {
 		return writeErr
@@ -85,7 +94,8 @@ func runCompact(ctx context.Context, s cli.Streams, a *compactArgs) error {
 	return err
 }
 
-func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
+// compactDir compacts a stopped member, and returns a result for each file.
+func compactDir(ctx context.Context, s cli.Streams, a *compactArgs) ([]*dmtv1.CompactResponse, error) {
 	var r raftfsm.DirCompaction
 	err := a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
 		defer op.WatchDir(a.dir)()
@@ -103,74 +113,169 @@ func compactDir(ctx context.Context, s cli.Streams, a *compactArgs, add func(mem
 		return nil
 	})
 	if err != nil {
-		return err
+		return nil, err
 	}
 
-	add(r.ID, "state", r.State)
-	add(r.ID, "log", r.Log)
-	return nil
+	cli.Notef(s.Err, `the names of deleted data stay; to erase them, start the member and run "dmt compact --all"`)
+	describe := func(file string, c raftfsm.Compaction) *dmtv1.CompactResponse {
+		return &dmtv1.CompactResponse{Id: r.ID, File: file, Done: true, BytesBefore: c.Before, BytesAfter: c.After, TookMs: c.Took.Milliseconds()}
+	}
+	return []*dmtv1.CompactResponse{describe("state", r.State), describe("log", r.Log)}, nil
 }
 
-// compactMembers compacts the first member in --addr, or with --all every member. The leader comes
-// last, so that it keeps its leadership for as long as possible.
-func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs, add func(member, file string, c raftfsm.Compaction)) error {
-	addrs := a.Addrs[:1]
-	if a.all {
-		err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-			ctx, cancel := context.WithTimeout(ctx, a.stall.Timeout)
-			defer cancel()
-			st, err := c.WriteStatus(ctx)
-			if err != nil {
-				return err
+// compactMembers compacts the first member in --addr, or with --all every member, and returns a result for each
+// file. A failure on one member does not stop the others.
+func compactMembers(ctx context.Context, s cli.Streams, a *compactArgs) (files []*dmtv1.CompactResponse, _ error) {
+	addrs, err := listMembersToCompact(ctx, s, a)
+	if err != nil {
+		return nil, err
+	}
+
+	var failures []error
+	fail := func(addr string, err error) { failures = append(failures, fmt.Errorf("member at %s: %w", addr, err)) }
+	var doneAddrs []string
+	var results []*dmtv1.CompactResponse
+	for _, addr := range addrs {
+		res, err := compactMember(ctx, s, a, addr, 0)
+		if err != nil {
+			fail(addr, err)
+			if ctx.Err() != nil {
+				break
 			}
-			addrs = nil
-			for _, m := range st.Members {
-				if !m.Leader {
-					addrs = append(addrs, m.Address)
-				}
-			}
-			if st.LeaderAddress != "" {
-				addrs = append(addrs, st.LeaderAddress)
-			}
-			return nil
-		})
+			continue
+		}
+
+		doneAddrs = append(doneAddrs, addr)
+		results = append(results, res)
+		cli.Notef(s.Err, "%s: %s", res.GetId(), formatSizeChange(res.GetBytesBefore(), res.GetBytesAfter()))
+		if size := res.GetDamagedBytesRemoved(); size > 0 {
+			cli.Notef(s.Err, "%s: removed group-0/state.db.damaged (%s)", res.GetId(), cli.Size(size))
+		}
+	}
+
+	// A snapshot or a repair from a member that was compacted later brings the names back.
+	for i, res := range results {
+		if len(addrs) == 1 || len(failures) > 0 || res.GetErasure() == nil {
+			continue
+		}
+		if now, err := compactMember(ctx, s, a, doneAddrs[i], res.GetRun()); err != nil {
+			fail(doneAddrs[i], err)
+		} else {
+			res.Incomplete = now.GetIncomplete()
+		}
+	}
+
+	noteErasure(s.Err, results)
+	for _, res := range results {
+		files = append(files, res)
+		if log := res.GetLog(); log != nil {
+			res.Log = nil // it has a row of its own
+			files = append(files, log)
+		}
+
+		if res.GetIncomplete() == "" {
+			continue
+		}
+		incomplete := fmt.Errorf("%s may still hold deleted names: %s", res.GetId(), res.GetIncomplete())
+		if a.all {
+			failures = append(failures, incomplete)
+		} else {
+			cli.Notef(s.Err, "warning: %v", incomplete)
+		}
+	}
+
+	if a.all && len(failures) > 0 && ctx.Err() == nil {
+		failures = append(failures, errors.New(`deleted names may stay on disk until "dmt compact --all" succeeds`))
+	}
+	return files, errors.Join(failures...)
+}
+
+// listMembersToCompact returns their addresses. The leader comes last, so that it keeps its leadership for as long as
+// possible.
+func listMembersToCompact(ctx context.Context, s cli.Streams, a *compactArgs) (addrs []string, _ error) {
+	if !a.all {
+		if len(a.Addrs) > 1 {
+			cli.Notef(s.Err, "compacting only %s; use --all to compact every member", a.Addrs[0])
+		}
+		return a.Addrs[:1], nil
+	}
+
+	err := a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
+		ctx, cancel := context.WithTimeout(ctx, a.stall.Timeout)
+		defer cancel()
+		st, err := c.WriteStatus(ctx)
 		if err != nil {
 			return err
 		}
-	} else if len(a.Addrs) > 1 {
-		cli.Notef(s.Err, "compacting only %s; use --all to compact every member", addrs[0])
-	}
-	var failed error // a failure on one member does not stop the others
-	for _, addr := range addrs {
-		if done, err := compactMember(ctx, s, a, addr); err != nil {
-			failed = errors.Join(failed, fmt.Errorf("member at %s: %w", addr, err))
-		} else {
-			add(done.ID, "state", raftfsm.Compaction{Before: done.Before, After: done.After, Took: done.Took})
-			cli.Notef(s.Err, "%s: %s", done.ID, formatSizeChange(done.Before, done.After))
+
+		for _, m := range st.Members {
+			if !m.Leader {
+				addrs = append(addrs, m.Address)
+			}
 		}
-		if ctx.Err() != nil {
-			break
+		if st.LeaderAddress != "" {
+			addrs = append(addrs, st.LeaderAddress)
 		}
-	}
-	return failed
+		return nil
+	})
+	return addrs, err
 }
 
-// compactMember compacts the member at addr, and shows its progress.
-func compactMember(ctx context.Context, s cli.Streams, a *compactArgs, addr string) (client.Compaction, error) {
+// compactMember compacts the member at addr, and shows its progress. With the run of an earlier result, it only
+// fetches that result again.
+func compactMember(ctx context.Context, s cli.Streams, a *compactArgs, addr string, run uint64) (*dmtv1.CompactResponse, error) {
 	at := a.Connection
 	at.Addrs = []string{addr}
 
-	var done client.Compaction
+	var done *dmtv1.CompactResponse
 	err := a.stall.Run(ctx, s, func(ctx context.Context, op *cli.Operation) error {
 		return at.WithClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
-			done, err = c.CompactWithProgress(ctx, compactionReporter(op, addr))
+			done, err = clienthook.Of(c).Compact(ctx, run, compactionReporter(op, addr))
 			return err
 		})
 	})
 	if err != nil {
-		return client.Compaction{}, err
+		return nil, err
 	}
 	return done, nil
+}
+
+// noteErasure prints how many names the compactions have erased, and which deleted names stay.
+func noteErasure(w io.Writer, results []*dmtv1.CompactResponse) {
+	// Each compaction begins with an erasure for the whole cluster. A name that one of them has kept is on that member.
+	var total dmtv1.Erasure
+	var oldFormatIDs []string
+	for _, res := range results {
+		e := res.GetErasure()
+		if e == nil && res.GetIncomplete() == "" {
+			oldFormatIDs = append(oldFormatIDs, res.GetId())
+		}
+
+		total.LabelSets += e.GetLabelSets()
+		total.Nodes += e.GetNodes()
+		total.KeptLabelSetsWithValues = max(total.KeptLabelSetsWithValues, e.GetKeptLabelSetsWithValues())
+		total.KeptNodesWithValues = max(total.KeptNodesWithValues, e.GetKeptNodesWithValues())
+		total.KeptQuarantined = max(total.KeptQuarantined, e.GetKeptQuarantined())
+		total.KeptWritten = max(total.KeptWritten, e.GetKeptWritten())
+	}
+
+	if len(oldFormatIDs) > 0 {
+		cli.Notef(w, "the names of deleted data stay on %s: erasing them needs cluster format 10, so complete the upgrade, and compact again",
+			strings.Join(oldFormatIDs, ", "))
+	}
+	if total.LabelSets+total.Nodes > 0 {
+		cli.Notef(w, "erased the names of %s and %s", cli.Count(total.LabelSets, "label set"), cli.Count(total.Nodes, "node"))
+	}
+
+	noteKept := func(count uint64, noun, cause string) {
+		if count > 0 {
+			cli.Notef(w, "kept %s %s, and compact again", cli.Count(count, noun), cause)
+		}
+	}
+	noteKept(total.KeptLabelSetsWithValues, "label set", "with values outside a delete; to erase a name, delete it without a window or --node")
+	noteKept(total.KeptNodesWithValues, "node", "with values outside a delete; to erase a name, delete the node in every metric without a window")
+	noteKept(total.KeptQuarantined, "deleted name", `that a quarantine holds; find it with "dmt quarantine", end it with "dmt release"`)
+	noteKept(total.KeptWritten, "deleted name", "that a sender still uses; stop the sender, delete again")
 }
 
 // compactionReporter returns a callback that reports a change in the size of the copy as progress.

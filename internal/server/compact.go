@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -10,29 +11,35 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// compactPollTimeout is how long one Compact request waits for the compaction. It is shorter than a
-// client's timeout for one attempt; clients poll until the compaction is done.
+// compactPollTimeout is how long one request waits for a compaction or an erasure. It is shorter than the
+// timeout of a client or follower for one attempt; they poll until the work is done.
 const compactPollTimeout = 3 * time.Second
 
-// compactionTracker tracks the compactions of the state file. At most one compaction runs at a
-// time.
+// compactionTracker tracks the compactions of this member, and the erasures that it runs as the leader. At most one
+// of each runs at a time.
 type compactionTracker struct {
-	mu      sync.Mutex // guards the fields below
-	latest  *compaction
-	running sync.WaitGroup
+	mu            sync.Mutex // guards the fields below, and compaction.isJoined
+	latest        *compaction
+	latestErasure *erasureRun
+	running       sync.WaitGroup
 }
 
 type compaction struct {
 	runNumber uint64
-	done      chan struct{} // closed once result and err are set
-	result    raftfsm.Compaction
-	err       error
+	isJoined  bool          // a second request waits for the current pass
+	done      chan struct{} // closed, under the tracker's lock, once the fields below are set
+
+	erasure *dmtv1.Erasure // nil unless the names were erased, and the purge has run
+	result  raftfsm.Purge
+	err     error
 }
 
-// Compact compacts the state file of this member. The request is never forwarded to the leader. A
+// Compact compacts the files of this member. The request is never forwarded to the leader. A
 // compaction can outlast a request, so it runs in the background, and the caller polls with the run
 // number from the response.
 func (s *Server) Compact(ctx context.Context, req *dmtv1.CompactRequest) (*dmtv1.CompactResponse, error) {
@@ -40,19 +47,36 @@ func (s *Server) Compact(ctx context.Context, req *dmtv1.CompactRequest) (*dmtv1
 	if err != nil {
 		return nil, err
 	}
-	timer := time.NewTimer(compactPollTimeout)
-	defer timer.Stop()
-	res := &dmtv1.CompactResponse{Id: s.raftNode.ID(), Run: c.runNumber, File: "state"}
+
 	select {
 	case <-c.done:
-		if c.err != nil {
-			return nil, s.errMapper.Map(c.err)
-		}
-		res.Done, res.BytesBefore, res.BytesAfter, res.TookMs = true, c.result.Before, c.result.After, c.result.Took.Milliseconds()
-	case <-timer.C:
-		res.BytesCopied = new(s.raftNode.CompactionCopyBytes())
+	case <-time.After(compactPollTimeout):
+		copied := s.raftNode.CompactionCopyBytes()
+		return &dmtv1.CompactResponse{Id: s.raftNode.ID(), Run: c.runNumber, File: "state", BytesCopied: &copied}, nil
 	case <-ctx.Done():
 		return nil, s.errMapper.Map(ctx.Err())
+	}
+	if c.err != nil {
+		return nil, s.errMapper.Map(c.err)
+	}
+
+	describe := func(file string, r raftfsm.Compaction) *dmtv1.CompactResponse {
+		return &dmtv1.CompactResponse{
+			Id: s.raftNode.ID(), Run: c.runNumber, File: file, Done: true, BytesBefore: r.Before, BytesAfter: r.After, TookMs: r.Took.Milliseconds(),
+		}
+	}
+	res := describe("state", c.result.State)
+	res.Erasure = c.erasure
+	res.DamagedBytesRemoved = c.result.DamagedBytes
+	if c.result.Log.Before > 0 {
+		res.Log = describe("log", c.result.Log)
+	}
+
+	switch {
+	case c.result.Incomplete != nil:
+		res.Incomplete = rpcerr.Message(c.result.Incomplete)
+	case c.erasure != nil && s.raftNode.StateReplacements() != c.result.Replacements:
+		res.Incomplete = "it has since received the state file of another member"
 	}
 	return res, nil
 }
@@ -73,9 +97,8 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 	}
 	next := uint64(1)
 	if c := t.latest; c != nil {
-		select {
-		case <-c.done:
-		default:
+		if !isClosed(c.done) {
+			c.isJoined = true
 			return c, nil
 		}
 		next = c.runNumber + 1
@@ -85,18 +108,82 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 	}
 	c := &compaction{runNumber: next, done: make(chan struct{})}
 	t.latest = c
-	t.running.Go(func() {
-		defer close(c.done)
-		// A compaction is never cancelled. Closing the member waits for it.
-		c.result, c.err = s.raftNode.Compact(context.Background())
-	})
+	t.running.Go(func() { s.runCompaction(c) })
 	return c, nil
 }
 
-// wait blocks until the running compaction has finished. The server must be shutting down, so that
-// no new compaction can start.
+func isClosed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
+
+// runCompaction sets the results of c. No request cancels it, and closing the member waits for its copy.
+func (s *Server) runCompaction(c *compaction) {
+	for isDone := false; !isDone; {
+		lastRemoval := s.raftNode.LastRemovalIndex()
+		c.erasure, c.result, c.err = s.compactFiles(s.shutdownCtx)
+
+		// A caller who has joined expects that its earlier deletes are covered.
+		s.compactions.mu.Lock()
+		isDone = c.err != nil || !c.isJoined || s.raftNode.LastRemovalIndex() == lastRemoval
+		c.isJoined = false
+		if isDone {
+			close(c.done)
+		}
+		s.compactions.mu.Unlock()
+	}
+}
+
+// compactFiles erases the unused names, and purges this member of them. If no name can be erased, it compacts only
+// the state file, because the caller may need the disk space. The erasure is then nil.
+func (s *Server) compactFiles(ctx context.Context) (erasure *dmtv1.Erasure, p raftfsm.Purge, err error) {
+	erased, err := s.eraseNames(ctx)
+	if err != nil {
+		p.Incomplete = fmt.Errorf("the leader has not erased them: %w", err)
+	}
+	if erased == nil {
+		p.State, err = s.raftNode.Compact(ctx)
+		return nil, p, err
+	}
+
+	if p, err = s.raftNode.Purge(ctx, erased.GetIndex()); err != nil {
+		return nil, p, err
+	}
+	if p.Incomplete == nil {
+		p.Incomplete = s.forgetDeletedSenders(ctx)
+	}
+	return erased.GetErasure(), p, nil
+}
+
+// forgetDeletedSenders takes the deleted names out of this member's part of "dmt senders".
+func (s *Server) forgetDeletedSenders(ctx context.Context) error {
+	table := s.rejectionReporter.Table
+	names := table.DeletedNames()
+	if len(names) > 0 {
+		withValues, err := s.raftNode.Store().Names(ctx, storage.Filter{Names: names})
+		if err != nil {
+			return fmt.Errorf(`"dmt senders" may list them: %w`, err)
+		}
+		names = slices.DeleteFunc(names, func(name string) bool {
+			_, hasValues := withValues[name]
+			return hasValues
+		})
+	}
+
+	table.ForgetDeleted(names)
+	return nil
+}
+
+// wait blocks until the running compaction and erasure have finished. The server must be shutting down.
 func (t *compactionTracker) wait() {
-	t.mu.Lock() // The lock keeps findOrStartCompaction from adding to the WaitGroup during Wait.
-	defer t.mu.Unlock()
+	// Whoever takes the lock from now on sees the shutdown, and adds nothing to the WaitGroup.
+	t.mu.Lock()
+	t.latestErasure = nil
+	t.mu.Unlock()
+
 	t.running.Wait()
 }

@@ -12182,8 +12182,8 @@ func (x *DamagedRecord) GetError() string {
 
 type CompactRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// 0 starts a compaction, or waits for the running compaction. The run number from an earlier
-	// response waits for that compaction.
+	// 0 starts a compaction, or waits for the running compaction, which then also covers the deletes up
+	// to now. The run number from an earlier response waits for that compaction.
 	Run           uint64 `protobuf:"varint,1,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -12242,9 +12242,19 @@ type CompactResponse struct {
 	// The file that was compacted: "state".
 	File string `protobuf:"bytes,7,opt,name=file,proto3" json:"file,omitempty"`
 	// The size of the copy so far. It is set only while the compaction is running.
-	BytesCopied   *int64 `protobuf:"varint,8,opt,name=bytes_copied,json=bytesCopied,proto3,oneof" json:"bytes_copied,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BytesCopied *int64 `protobuf:"varint,8,opt,name=bytes_copied,json=bytesCopied,proto3,oneof" json:"bytes_copied,omitempty"`
+	// The sizes and time of the compaction of the log, if that has run. Its file is "log".
+	Log *CompactResponse `protobuf:"bytes,9,opt,name=log,proto3" json:"log,omitempty"`
+	// The erasure of deleted names that preceded the compaction. It is absent if it has failed, and below
+	// cluster format 10, where all names stay.
+	Erasure *Erasure `protobuf:"bytes,10,opt,name=erasure,proto3" json:"erasure,omitempty"`
+	// Why the member may still hold the names of deleted label sets and nodes, with the next step. It is
+	// empty below cluster format 10. A later call with the same run reports if the names may have returned.
+	Incomplete string `protobuf:"bytes,11,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
+	// The size of the file state.db.damaged, if the compaction has removed it.
+	DamagedBytesRemoved int64 `protobuf:"varint,12,opt,name=damaged_bytes_removed,json=damagedBytesRemoved,proto3" json:"damaged_bytes_removed,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *CompactResponse) Reset() {
@@ -12333,6 +12343,230 @@ func (x *CompactResponse) GetBytesCopied() int64 {
 	return 0
 }
 
+func (x *CompactResponse) GetLog() *CompactResponse {
+	if x != nil {
+		return x.Log
+	}
+	return nil
+}
+
+func (x *CompactResponse) GetErasure() *Erasure {
+	if x != nil {
+		return x.Erasure
+	}
+	return nil
+}
+
+func (x *CompactResponse) GetIncomplete() string {
+	if x != nil {
+		return x.Incomplete
+	}
+	return ""
+}
+
+func (x *CompactResponse) GetDamagedBytesRemoved() int64 {
+	if x != nil {
+		return x.DamagedBytesRemoved
+	}
+	return 0
+}
+
+// Erasure counts the label sets and nodes whose names were erased, and those that a delete has selected
+// but whose names stay.
+type Erasure struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	LabelSets uint64                 `protobuf:"varint,1,opt,name=label_sets,json=labelSets,proto3" json:"label_sets,omitempty"`
+	Nodes     uint64                 `protobuf:"varint,2,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	// These have values outside the delete, which may have expired.
+	KeptLabelSetsWithValues uint64 `protobuf:"varint,3,opt,name=kept_label_sets_with_values,json=keptLabelSetsWithValues,proto3" json:"kept_label_sets_with_values,omitempty"`
+	KeptNodesWithValues     uint64 `protobuf:"varint,4,opt,name=kept_nodes_with_values,json=keptNodesWithValues,proto3" json:"kept_nodes_with_values,omitempty"`
+	// An active quarantine names these.
+	KeptQuarantined uint64 `protobuf:"varint,5,opt,name=kept_quarantined,json=keptQuarantined,proto3" json:"kept_quarantined,omitempty"`
+	// These received a value or report during the erasure.
+	KeptWritten   uint64 `protobuf:"varint,6,opt,name=kept_written,json=keptWritten,proto3" json:"kept_written,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Erasure) Reset() {
+	*x = Erasure{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Erasure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Erasure) ProtoMessage() {}
+
+func (x *Erasure) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Erasure.ProtoReflect.Descriptor instead.
+func (*Erasure) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+}
+
+func (x *Erasure) GetLabelSets() uint64 {
+	if x != nil {
+		return x.LabelSets
+	}
+	return 0
+}
+
+func (x *Erasure) GetNodes() uint64 {
+	if x != nil {
+		return x.Nodes
+	}
+	return 0
+}
+
+func (x *Erasure) GetKeptLabelSetsWithValues() uint64 {
+	if x != nil {
+		return x.KeptLabelSetsWithValues
+	}
+	return 0
+}
+
+func (x *Erasure) GetKeptNodesWithValues() uint64 {
+	if x != nil {
+		return x.KeptNodesWithValues
+	}
+	return 0
+}
+
+func (x *Erasure) GetKeptQuarantined() uint64 {
+	if x != nil {
+		return x.KeptQuarantined
+	}
+	return 0
+}
+
+func (x *Erasure) GetKeptWritten() uint64 {
+	if x != nil {
+		return x.KeptWritten
+	}
+	return 0
+}
+
+type EraseNamesRequest struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// A random number. The first request with it starts an erasure, and later ones wait for that.
+	Id            uint64 `protobuf:"fixed64,2,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseNamesRequest) Reset() {
+	*x = EraseNamesRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseNamesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseNamesRequest) ProtoMessage() {}
+
+func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseNamesRequest.ProtoReflect.Descriptor instead.
+func (*EraseNamesRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+}
+
+func (x *EraseNamesRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+func (x *EraseNamesRequest) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+type EraseNamesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Absent while the erasure runs. Call again with the same ID.
+	Erasure *Erasure `protobuf:"bytes,1,opt,name=erasure,proto3" json:"erasure,omitempty"`
+	// No log entry after this index holds an erased name. At least one such entry is committed.
+	Index         uint64 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseNamesResponse) Reset() {
+	*x = EraseNamesResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseNamesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseNamesResponse) ProtoMessage() {}
+
+func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseNamesResponse.ProtoReflect.Descriptor instead.
+func (*EraseNamesResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+}
+
+func (x *EraseNamesResponse) GetErasure() *Erasure {
+	if x != nil {
+		return x.Erasure
+	}
+	return nil
+}
+
+func (x *EraseNamesResponse) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
 type BackupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryRequest. Without a quorum, only "stale" succeeds.
@@ -12343,7 +12577,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12355,7 +12589,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12368,7 +12602,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -12391,7 +12625,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12403,7 +12637,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12416,7 +12650,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -12457,7 +12691,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12469,7 +12703,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12482,7 +12716,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *BackupHead) GetId() string {
@@ -12530,7 +12764,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12542,7 +12776,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12555,7 +12789,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -12577,7 +12811,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12589,7 +12823,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12602,7 +12836,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -12635,7 +12869,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12647,7 +12881,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12660,7 +12894,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -12714,7 +12948,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12726,7 +12960,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12739,7 +12973,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *NameUsage) GetName() string {
@@ -12831,7 +13065,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12843,7 +13077,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12856,7 +13090,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -12944,7 +13178,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12956,7 +13190,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12969,7 +13203,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -13075,7 +13309,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13087,7 +13321,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13100,7 +13334,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -13223,7 +13457,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13235,7 +13469,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13248,7 +13482,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -13296,7 +13530,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13308,7 +13542,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13321,7 +13555,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -13367,7 +13601,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13379,7 +13613,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13392,7 +13626,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -13524,7 +13758,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13536,7 +13770,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13549,7 +13783,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -13680,7 +13914,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13692,7 +13926,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13705,7 +13939,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -13770,7 +14004,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13782,7 +14016,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13795,7 +14029,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -13834,7 +14068,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13846,7 +14080,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13859,7 +14093,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -13922,7 +14156,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13934,7 +14168,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13947,7 +14181,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -14064,7 +14298,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14076,7 +14310,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14089,7 +14323,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -14113,7 +14347,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14125,7 +14359,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14138,7 +14372,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -14201,7 +14435,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14213,7 +14447,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14226,7 +14460,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -14315,7 +14549,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14327,7 +14561,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14340,7 +14574,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *Hint) GetGiven() string {
@@ -14460,7 +14694,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14472,7 +14706,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14485,7 +14719,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -14521,7 +14755,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14533,7 +14767,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14546,7 +14780,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -14577,7 +14811,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14589,7 +14823,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14602,7 +14836,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14664,7 +14898,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14676,7 +14910,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14689,7 +14923,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -14811,7 +15045,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14823,7 +15057,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14836,7 +15070,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *SendersMember) GetId() string {
@@ -14873,7 +15107,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14885,7 +15119,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14898,7 +15132,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -14932,7 +15166,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14944,7 +15178,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14957,7 +15191,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15007,7 +15241,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15019,7 +15253,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15032,7 +15266,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -15162,7 +15396,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15174,7 +15408,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15187,7 +15421,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -15324,7 +15558,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15336,7 +15570,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15349,7 +15583,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *Disruption) GetName() string {
@@ -15443,7 +15677,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15455,7 +15689,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15468,7 +15702,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -15533,7 +15767,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15545,7 +15779,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15558,7 +15792,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *MetricChange) GetName() string {
@@ -15673,7 +15907,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15685,7 +15919,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15698,7 +15932,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -16849,7 +17083,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\"\"\n" +
 	"\x0eCompactRequest\x12\x10\n" +
-	"\x03run\x18\x01 \x01(\x04R\x03run\"\xf1\x01\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\"\x9b\x03\n" +
 	"\x0fCompactResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\x04R\x03run\x12\x12\n" +
@@ -16859,8 +17093,30 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"bytesAfter\x12\x17\n" +
 	"\atook_ms\x18\x06 \x01(\x03R\x06tookMs\x12\x12\n" +
 	"\x04file\x18\a \x01(\tR\x04file\x12&\n" +
-	"\fbytes_copied\x18\b \x01(\x03H\x00R\vbytesCopied\x88\x01\x01B\x0f\n" +
-	"\r_bytes_copied\"#\n" +
+	"\fbytes_copied\x18\b \x01(\x03H\x00R\vbytesCopied\x88\x01\x01\x12)\n" +
+	"\x03log\x18\t \x01(\v2\x17.dmt.v1.CompactResponseR\x03log\x12)\n" +
+	"\aerasure\x18\n" +
+	" \x01(\v2\x0f.dmt.v1.ErasureR\aerasure\x12\x1e\n" +
+	"\n" +
+	"incomplete\x18\v \x01(\tR\n" +
+	"incomplete\x122\n" +
+	"\x15damaged_bytes_removed\x18\f \x01(\x03R\x13damagedBytesRemovedB\x0f\n" +
+	"\r_bytes_copied\"\xff\x01\n" +
+	"\aErasure\x12\x1d\n" +
+	"\n" +
+	"label_sets\x18\x01 \x01(\x04R\tlabelSets\x12\x14\n" +
+	"\x05nodes\x18\x02 \x01(\x04R\x05nodes\x12<\n" +
+	"\x1bkept_label_sets_with_values\x18\x03 \x01(\x04R\x17keptLabelSetsWithValues\x123\n" +
+	"\x16kept_nodes_with_values\x18\x04 \x01(\x04R\x13keptNodesWithValues\x12)\n" +
+	"\x10kept_quarantined\x18\x05 \x01(\x04R\x0fkeptQuarantined\x12!\n" +
+	"\fkept_written\x18\x06 \x01(\x04R\vkeptWritten\"B\n" +
+	"\x11EraseNamesRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x06R\x02id\"U\n" +
+	"\x12EraseNamesResponse\x12)\n" +
+	"\aerasure\x18\x01 \x01(\v2\x0f.dmt.v1.ErasureR\aerasure\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"#\n" +
 	"\rBackupRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\"q\n" +
 	"\x0eBackupResponse\x12&\n" +
@@ -17256,7 +17512,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fSharedSeries\x12\x1b.dmt.v1.SharedSeriesRequest\x1a\x1c.dmt.v1.SharedSeriesResponse\"\x03\x90\x02\x01\x129\n" +
 	"\x05Usage\x12\x14.dmt.v1.UsageRequest\x1a\x15.dmt.v1.UsageResponse\"\x03\x90\x02\x01\x12:\n" +
 	"\aCompact\x12\x16.dmt.v1.CompactRequest\x1a\x17.dmt.v1.CompactResponse\x12>\n" +
-	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xe5\x04\n" +
+	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xaa\x05\n" +
 	"\x04Peer\x124\n" +
 	"\x05Hello\x12\x14.dmt.v1.HelloRequest\x1a\x15.dmt.v1.HelloResponse\x12@\n" +
 	"\tHeartbeat\x12\x18.dmt.v1.HeartbeatRequest\x1a\x19.dmt.v1.HeartbeatResponse\x12@\n" +
@@ -17268,7 +17524,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"ResetToken\x12\x1d.dmt.v1.PeerResetTokenRequest\x1a\x1e.dmt.v1.PeerResetTokenResponse\x12B\n" +
 	"\aSenders\x12\x1a.dmt.v1.PeerSendersRequest\x1a\x1b.dmt.v1.PeerSendersResponse\x12C\n" +
 	"\n" +
-	"ImportLoad\x12\x19.dmt.v1.ImportLoadRequest\x1a\x1a.dmt.v1.ImportLoadResponseBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
+	"ImportLoad\x12\x19.dmt.v1.ImportLoadRequest\x1a\x1a.dmt.v1.ImportLoadResponse\x12C\n" +
+	"\n" +
+	"EraseNames\x12\x19.dmt.v1.EraseNamesRequest\x1a\x1a.dmt.v1.EraseNamesResponseBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
 
 var (
 	file_dmt_v1_tracker_proto_rawDescOnce sync.Once
@@ -17283,7 +17541,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 193)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 196)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -17436,53 +17694,56 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*DamagedRecord)(nil),           // 148: dmt.v1.DamagedRecord
 	(*CompactRequest)(nil),          // 149: dmt.v1.CompactRequest
 	(*CompactResponse)(nil),         // 150: dmt.v1.CompactResponse
-	(*BackupRequest)(nil),           // 151: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 152: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 153: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 154: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 155: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 156: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 157: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 158: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 159: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 160: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 161: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 162: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 163: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 164: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 165: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 166: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 167: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 168: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 169: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 170: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 171: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 172: dmt.v1.Hint
-	(*HintCondition)(nil),           // 173: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 174: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 175: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 176: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 177: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 178: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 179: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 180: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 181: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 182: dmt.v1.Disruption
-	(*Requests)(nil),                // 183: dmt.v1.Requests
-	(*MetricChange)(nil),            // 184: dmt.v1.MetricChange
-	(*Period)(nil),                  // 185: dmt.v1.Period
-	nil,                             // 186: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 187: dmt.v1.Cause.LabelsEntry
-	nil,                             // 188: dmt.v1.Cause.AliasesEntry
-	nil,                             // 189: dmt.v1.Mover.LabelsEntry
-	nil,                             // 190: dmt.v1.Mover.AliasesEntry
-	nil,                             // 191: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 192: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 193: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 194: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 195: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 196: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 197: google.protobuf.Struct
+	(*Erasure)(nil),                 // 151: dmt.v1.Erasure
+	(*EraseNamesRequest)(nil),       // 152: dmt.v1.EraseNamesRequest
+	(*EraseNamesResponse)(nil),      // 153: dmt.v1.EraseNamesResponse
+	(*BackupRequest)(nil),           // 154: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 155: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 156: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 157: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 158: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 159: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 160: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 161: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 162: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 163: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 164: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 165: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 166: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 167: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 168: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 169: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 170: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 171: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 172: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 173: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 174: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 175: dmt.v1.Hint
+	(*HintCondition)(nil),           // 176: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 177: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 178: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 179: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 180: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 181: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 182: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 183: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 184: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 185: dmt.v1.Disruption
+	(*Requests)(nil),                // 186: dmt.v1.Requests
+	(*MetricChange)(nil),            // 187: dmt.v1.MetricChange
+	(*Period)(nil),                  // 188: dmt.v1.Period
+	nil,                             // 189: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 190: dmt.v1.Cause.LabelsEntry
+	nil,                             // 191: dmt.v1.Cause.AliasesEntry
+	nil,                             // 192: dmt.v1.Mover.LabelsEntry
+	nil,                             // 193: dmt.v1.Mover.AliasesEntry
+	nil,                             // 194: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 195: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 196: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 197: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 198: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 199: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 200: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -17490,7 +17751,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	171, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	174, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -17514,49 +17775,49 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	29,  // 26: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
 	34,  // 27: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
 	27,  // 28: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	186, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	189, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
 	30,  // 30: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
 	34,  // 31: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
 	28,  // 32: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
 	38,  // 33: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	194, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	194, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	194, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	197, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	197, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	197, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	197, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	50,  // 38: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	194, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	197, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
 	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	195, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	172, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	198, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	198, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	197, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	175, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	194, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	194, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	197, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	197, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	196, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	196, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	196, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	199, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	199, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	199, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
 	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
 	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	194, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	194, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	194, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	196, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	196, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	197, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	197, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	197, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	199, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	199, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	197, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	200, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
 	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	195, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	198, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
 	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
 	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
 	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
@@ -17564,134 +17825,134 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	196, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	196, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	196, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	196, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	196, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	199, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	199, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	199, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	199, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	199, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	196, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	196, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	196, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	196, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	199, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	199, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	199, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	199, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	195, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	172, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	198, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	175, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
 	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
 	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
 	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
 	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	194, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	194, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	197, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	197, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	195, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	194, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	198, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	198, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	197, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	197, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	195, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	172, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	194, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	198, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	175, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	197, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
 	74,  // 111: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
 	74,  // 112: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
 	77,  // 113: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
 	77,  // 114: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
 	77,  // 115: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
 	77,  // 116: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
-	194, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	197, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	197, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 119: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 120: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	194, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	194, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	194, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	197, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	197, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	197, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	197, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 125: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 126: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	81,  // 127: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	194, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	197, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	197, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 130: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
 	87,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	195, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	194, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	194, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	194, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	194, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	194, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	194, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	198, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	197, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	197, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	197, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	197, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	197, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	197, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	197, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	197, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	91,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	91,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	90,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	195, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	195, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	172, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	198, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	198, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	197, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	198, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	175, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
 	60,  // 152: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	60,  // 153: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	91,  // 154: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	196, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	196, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	196, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	196, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	199, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	199, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	199, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	199, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	95,  // 159: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	94,  // 160: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	94,  // 161: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
 	98,  // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
 	98,  // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	195, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	198, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	198, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	96,  // 166: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
 	97,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	195, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	172, // 169: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	194, // 170: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	194, // 171: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	194, // 172: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	194, // 173: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	198, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	175, // 169: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	197, // 170: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	197, // 171: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	197, // 172: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	197, // 173: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 174: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	194, // 175: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	187, // 176: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	188, // 177: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	197, // 175: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	190, // 176: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	191, // 177: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
 	98,  // 178: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
 	98,  // 179: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	189, // 180: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	190, // 181: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	192, // 180: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	193, // 181: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
 	98,  // 182: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
 	98,  // 183: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
 	99,  // 184: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
 	99,  // 185: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
 	60,  // 186: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	194, // 187: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	197, // 187: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	111, // 188: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	112, // 189: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	109, // 190: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	110, // 191: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	108, // 192: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	194, // 193: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	197, // 193: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	107, // 194: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	102, // 195: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	194, // 196: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
+	197, // 196: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
 	103, // 197: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	101, // 198: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	106, // 199: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	194, // 200: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	191, // 201: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	197, // 200: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	194, // 201: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	112, // 202: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	121, // 203: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	194, // 204: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	194, // 205: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	194, // 206: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	197, // 204: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	197, // 205: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	197, // 206: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	121, // 207: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
 	127, // 208: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
 	138, // 209: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
@@ -17699,183 +17960,188 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	133, // 211: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
 	133, // 212: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
 	137, // 213: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	194, // 214: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	194, // 215: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	194, // 216: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 217: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	194, // 218: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	194, // 219: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	194, // 220: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	194, // 221: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	197, // 214: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	197, // 215: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	197, // 216: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	197, // 217: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	197, // 218: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	197, // 219: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	197, // 220: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	197, // 221: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
 	112, // 222: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
 	147, // 223: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
 	148, // 224: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	153, // 225: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	154, // 226: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	194, // 227: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	157, // 228: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	158, // 229: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	194, // 230: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	111, // 231: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 232: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	194, // 233: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	194, // 234: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	196, // 235: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	196, // 236: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	161, // 237: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 238: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 239: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	196, // 240: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	196, // 241: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	166, // 242: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	165, // 243: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	166, // 244: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	165, // 245: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	192, // 246: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	166, // 247: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	108, // 248: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	166, // 249: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	172, // 250: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	173, // 251: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	176, // 252: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	177, // 253: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	195, // 254: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	194, // 255: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	194, // 256: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	176, // 257: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	194, // 258: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	184, // 259: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	194, // 260: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	194, // 261: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	195, // 262: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	195, // 263: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	195, // 264: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	182, // 265: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	195, // 266: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	194, // 267: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	183, // 268: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	183, // 269: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	193, // 270: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	194, // 271: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	194, // 272: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	194, // 273: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	185, // 274: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	185, // 275: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 276: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 277: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	194, // 278: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	194, // 279: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 280: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 281: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 282: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 283: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 284: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 285: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 286: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 287: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 288: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 289: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 290: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 291: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 292: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 293: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 294: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 295: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	174, // 296: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 297: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 298: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 299: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 300: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 301: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 302: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 303: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	180, // 304: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	100, // 305: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	113, // 306: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	115, // 307: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	117, // 308: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	130, // 309: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	131, // 310: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	134, // 311: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	135, // 312: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	139, // 313: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	141, // 314: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	142, // 315: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	119, // 316: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	122, // 317: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	123, // 318: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	143, // 319: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	145, // 320: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 321: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	155, // 322: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	149, // 323: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	151, // 324: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	163, // 325: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	167, // 326: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	169, // 327: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 328: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	162, // 329: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	125, // 330: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	128, // 331: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	178, // 332: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 333: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	11,  // 334: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 335: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 336: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 337: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 338: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 339: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 340: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 341: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 342: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 343: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 344: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 345: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 346: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 347: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	175, // 348: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 349: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 350: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 351: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 352: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 353: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 354: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 355: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	181, // 356: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	101, // 357: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	114, // 358: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	116, // 359: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	118, // 360: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	132, // 361: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	132, // 362: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	136, // 363: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	136, // 364: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	140, // 365: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	140, // 366: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	140, // 367: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	120, // 368: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	121, // 369: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	124, // 370: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	144, // 371: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	146, // 372: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 373: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	156, // 374: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	150, // 375: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	152, // 376: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	164, // 377: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	168, // 378: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	170, // 379: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 380: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	147, // 381: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	126, // 382: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	129, // 383: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	179, // 384: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 385: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	334, // [334:386] is the sub-list for method output_type
-	282, // [282:334] is the sub-list for method input_type
-	282, // [282:282] is the sub-list for extension type_name
-	282, // [282:282] is the sub-list for extension extendee
-	0,   // [0:282] is the sub-list for field type_name
+	150, // 225: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
+	151, // 226: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
+	151, // 227: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
+	156, // 228: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	157, // 229: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	197, // 230: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	160, // 231: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	161, // 232: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	197, // 233: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	111, // 234: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 235: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	197, // 236: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	197, // 237: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	199, // 238: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	199, // 239: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	164, // 240: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 241: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 242: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	199, // 243: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	199, // 244: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	169, // 245: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	168, // 246: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	169, // 247: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	168, // 248: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	195, // 249: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	169, // 250: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	108, // 251: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	169, // 252: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	175, // 253: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	176, // 254: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	179, // 255: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	180, // 256: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	198, // 257: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	197, // 258: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	197, // 259: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	179, // 260: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	197, // 261: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	187, // 262: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	197, // 263: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	197, // 264: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	198, // 265: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	198, // 266: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	198, // 267: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	185, // 268: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	198, // 269: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	197, // 270: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	186, // 271: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	186, // 272: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	196, // 273: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	197, // 274: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	197, // 275: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	197, // 276: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	188, // 277: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	188, // 278: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 279: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 280: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	197, // 281: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	197, // 282: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 283: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 284: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 285: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 286: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 287: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 288: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 289: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 290: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 291: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 292: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 293: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 294: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 295: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 296: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 297: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 298: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	177, // 299: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 300: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 301: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 302: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 303: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 304: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 305: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 306: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	183, // 307: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	100, // 308: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	113, // 309: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	115, // 310: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	117, // 311: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	130, // 312: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	131, // 313: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	134, // 314: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	135, // 315: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	139, // 316: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	141, // 317: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	142, // 318: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	119, // 319: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	122, // 320: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	123, // 321: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	143, // 322: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	145, // 323: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	104, // 324: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	158, // 325: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	149, // 326: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	154, // 327: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	166, // 328: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	170, // 329: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	172, // 330: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 331: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	165, // 332: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	125, // 333: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	128, // 334: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	181, // 335: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 336: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	152, // 337: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
+	11,  // 338: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 339: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 340: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 341: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 342: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 343: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 344: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 345: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 346: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 347: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 348: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 349: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 350: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 351: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	178, // 352: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 353: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 354: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 355: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 356: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 357: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 358: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 359: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	184, // 360: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	101, // 361: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	114, // 362: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	116, // 363: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	118, // 364: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	132, // 365: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	132, // 366: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	136, // 367: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	136, // 368: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	140, // 369: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	140, // 370: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	140, // 371: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	120, // 372: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	121, // 373: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	124, // 374: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	144, // 375: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	146, // 376: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	105, // 377: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	159, // 378: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	150, // 379: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	155, // 380: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	167, // 381: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	171, // 382: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	173, // 383: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 384: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	147, // 385: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	126, // 386: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	129, // 387: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	182, // 388: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 389: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	153, // 390: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
+	338, // [338:391] is the sub-list for method output_type
+	285, // [285:338] is the sub-list for method input_type
+	285, // [285:285] is the sub-list for extension type_name
+	285, // [285:285] is the sub-list for extension extendee
+	0,   // [0:285] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -17916,27 +18182,27 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[100].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[156].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[169].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[179].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[180].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[178].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[182].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[183].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[185].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[186].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   193,
+			NumMessages:   196,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

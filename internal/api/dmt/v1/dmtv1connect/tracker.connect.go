@@ -148,6 +148,8 @@ const (
 	PeerSendersProcedure = "/dmt.v1.Peer/Senders"
 	// PeerImportLoadProcedure is the fully-qualified name of the Peer's ImportLoad RPC.
 	PeerImportLoadProcedure = "/dmt.v1.Peer/ImportLoad"
+	// PeerEraseNamesProcedure is the fully-qualified name of the Peer's EraseNames RPC.
+	PeerEraseNamesProcedure = "/dmt.v1.Peer/EraseNames"
 )
 
 // TrackerClient is a client for the dmt.v1.Tracker service.
@@ -248,8 +250,8 @@ type TrackerClient interface {
 	// Usage returns the cost of each metric name in the responding member's state file, and a forecast
 	// for its disk. It needs no leader, and works while writes are rejected.
 	Usage(context.Context, *v1.UsageRequest) (*v1.UsageResponse, error)
-	// Compact rewrites the responding member's state file without its free space. The member keeps
-	// serving meanwhile.
+	// Compact rewrites the responding member's state file and log without their free space, and without
+	// the names of deleted label sets and nodes. The member keeps serving meanwhile.
 	Compact(context.Context, *v1.CompactRequest) (*v1.CompactResponse, error)
 	// Backup streams the responding member's state file, including all writes acknowledged before the
 	// call. The member keeps serving meanwhile. "dmt restore" creates a cluster from the file.
@@ -1064,8 +1066,8 @@ type TrackerHandler interface {
 	// Usage returns the cost of each metric name in the responding member's state file, and a forecast
 	// for its disk. It needs no leader, and works while writes are rejected.
 	Usage(context.Context, *v1.UsageRequest) (*v1.UsageResponse, error)
-	// Compact rewrites the responding member's state file without its free space. The member keeps
-	// serving meanwhile.
+	// Compact rewrites the responding member's state file and log without their free space, and without
+	// the names of deleted label sets and nodes. The member keeps serving meanwhile.
 	Compact(context.Context, *v1.CompactRequest) (*v1.CompactResponse, error)
 	// Backup streams the responding member's state file, including all writes acknowledged before the
 	// call. The member keeps serving meanwhile. "dmt restore" creates a cluster from the file.
@@ -1653,6 +1655,9 @@ type PeerClient interface {
 	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
 	// ImportLoad tells the leader whether this member keeps up with an import.
 	ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error)
+	// EraseNames makes the leader erase the names that have no values left, before a member compacts its
+	// files.
+	EraseNames(context.Context, *v1.EraseNamesRequest) (*v1.EraseNamesResponse, error)
 }
 
 // NewPeerClient constructs a client for the dmt.v1.Peer service. By default, it uses the Connect
@@ -1720,6 +1725,12 @@ func NewPeerClient(httpClient connect.HTTPClient, baseURL string, opts ...connec
 			connect.WithSchema(peerMethods.ByName("ImportLoad")),
 			connect.WithClientOptions(opts...),
 		),
+		eraseNames: connect.NewClient[v1.EraseNamesRequest, v1.EraseNamesResponse](
+			httpClient,
+			baseURL+PeerEraseNamesProcedure,
+			connect.WithSchema(peerMethods.ByName("EraseNames")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -1734,6 +1745,7 @@ type peerClient struct {
 	resetToken   *connect.Client[v1.PeerResetTokenRequest, v1.PeerResetTokenResponse]
 	senders      *connect.Client[v1.PeerSendersRequest, v1.PeerSendersResponse]
 	importLoad   *connect.Client[v1.ImportLoadRequest, v1.ImportLoadResponse]
+	eraseNames   *connect.Client[v1.EraseNamesRequest, v1.EraseNamesResponse]
 }
 
 // Hello calls dmt.v1.Peer.Hello.
@@ -1817,6 +1829,15 @@ func (c *peerClient) ImportLoad(ctx context.Context, req *v1.ImportLoadRequest) 
 	return nil, err
 }
 
+// EraseNames calls dmt.v1.Peer.EraseNames.
+func (c *peerClient) EraseNames(ctx context.Context, req *v1.EraseNamesRequest) (*v1.EraseNamesResponse, error) {
+	response, err := c.eraseNames.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // PeerHandler is an implementation of the dmt.v1.Peer service.
 type PeerHandler interface {
 	// Hello is the handshake in which servers exchange their identities and cluster state.
@@ -1840,6 +1861,9 @@ type PeerHandler interface {
 	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
 	// ImportLoad tells the leader whether this member keeps up with an import.
 	ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error)
+	// EraseNames makes the leader erase the names that have no values left, before a member compacts its
+	// files.
+	EraseNames(context.Context, *v1.EraseNamesRequest) (*v1.EraseNamesResponse, error)
 }
 
 // NewPeerHandler builds an HTTP handler from the service implementation. It returns the path on
@@ -1903,6 +1927,12 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 		connect.WithSchema(peerMethods.ByName("ImportLoad")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerEraseNamesHandler := connect.NewUnaryHandlerSimple(
+		PeerEraseNamesProcedure,
+		svc.EraseNames,
+		connect.WithSchema(peerMethods.ByName("EraseNames")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/dmt.v1.Peer/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerHelloProcedure:
@@ -1923,6 +1953,8 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 			peerSendersHandler.ServeHTTP(w, r)
 		case PeerImportLoadProcedure:
 			peerImportLoadHandler.ServeHTTP(w, r)
+		case PeerEraseNamesProcedure:
+			peerEraseNamesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -1966,4 +1998,8 @@ func (UnimplementedPeerHandler) Senders(context.Context, *v1.PeerSendersRequest)
 
 func (UnimplementedPeerHandler) ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.ImportLoad is not implemented"))
+}
+
+func (UnimplementedPeerHandler) EraseNames(context.Context, *v1.EraseNamesRequest) (*v1.EraseNamesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.EraseNames is not implemented"))
 }
