@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
@@ -135,6 +136,18 @@ func (db *DB) LiveStreams() int {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
 	return db.marks.LiveStreams(db.appliedState.clockMs)
+}
+
+// HoldingStreams returns the keys of the checkpoints that hold values, and that keep accepts. It passes the time
+// since a checkpoint's last change, by the log clock. keep must not use the DB. The list is no snapshot.
+func (db *DB) HoldingStreams(keep func(h metricstream.Holding, age time.Duration) bool) []MarkKey {
+	db.mu.RLock()
+	table, clockMs := db.marks, db.appliedState.clockMs
+	db.mu.RUnlock()
+
+	return table.HoldingStreams(db.mu.RLocker(), func(h metricstream.Holding, lastChangeMs int64) bool {
+		return keep(h, time.Duration(clockMs-lastChangeMs)*time.Millisecond)
+	})
 }
 
 // IdleStream is a stream that may be evicted.

@@ -17,6 +17,8 @@ type evidence struct {
 	otherSince int64
 
 	held heldValues
+	// series is stored only with held values. Only Stream.Change and the encoding use it.
+	series heldSeries
 
 	// contentHashes has one hash for each of the newest intervals of a delta stream, or 0 for an
 	// interval with unknown content.
@@ -44,12 +46,15 @@ const (
 	flagHasOther
 	flagHasHeld
 	flagHasHashes
+	flagHasSeries
 )
 
 // flags returns the parts of the evidence that are not zero.
 func (e *evidence) flags() (flags byte) {
 	hasDoubt := e.formerTotal != 0 || e.doubtedAt != 0 || e.otherSince != 0
-	for i, present := range []bool{e.peakRate != 0, hasDoubt, e.other != nil, e.held.kind != notHeld, len(e.contentHashes) > 0} {
+	hasHeld := e.held.kind != notHeld
+	hasSeries := hasHeld && e.series.metric != ""
+	for i, present := range []bool{e.peakRate != 0, hasDoubt, e.other != nil, hasHeld, len(e.contentHashes) > 0, hasSeries} {
 		if present {
 			flags |= 1 << i
 		}
@@ -60,12 +65,13 @@ func (e *evidence) flags() (flags byte) {
 // appendTo appends the stored form of the evidence, which is empty for the zero value. Each part is
 // present only if its flag is set. Numbers without a size are uvarints.
 //
-//	+-------+------+-------+-----------------+------+-------------------+
-//	| flags | rate | doubt | other histogram | held | hashes, 4 BE each |
-//	+-------+------+-------+-----------------+------+-------------------+
+//	+-------+------+-------+-----------------+------+--------+-------------------+
+//	| flags | rate | doubt | other histogram | held | series | hashes, 4 BE each |
+//	+-------+------+-------+-----------------+------+--------+-------------------+
 //
-//	doubt  formerTotal | doubtedAt | otherSince
-//	held   kind | since | at - since | replica, 8 BE | histogram
+//	doubt   formerTotal | doubtedAt | otherSince
+//	held    kind | since | at - since | replica, 8 BE | histogram
+//	series  length | metric | length | node | owns series, 0 or 1
 //
 // All steps are stored as heldForNextPoint. A step has no replica, so that field holds 1 for
 // heldOldRise and 2 for heldReturn.
@@ -96,6 +102,9 @@ func (e *evidence) appendTo(b []byte) []byte {
 		}
 		b = h.values.appendTo(binary.BigEndian.AppendUint64(b, h.replicaHash))
 	}
+	if flags&flagHasSeries != 0 {
+		b = e.series.appendTo(b)
+	}
 	for _, hash := range e.contentHashes {
 		b = binary.BigEndian.AppendUint32(b, hash)
 	}
@@ -120,6 +129,9 @@ func decodeEvidence(b []byte) (e evidence, err error) {
 	if flags&flagHasHeld != 0 {
 		h.kind, h.since = heldKind(r.Number("kind", uint64(heldForNextPoint))), r.readTime(0)
 		h.at, h.replicaHash, h.values = r.readTime(h.since), r.Uint64("replica"), new(r.readHistogram())
+	}
+	if flags&flagHasSeries != 0 {
+		e.series = r.readHeldSeries()
 	}
 	if h.isStep() && h.replicaHash <= uint64(heldReturn-heldForNextPoint) {
 		h.kind, h.replicaHash = h.kind+heldKind(h.replicaHash), 0

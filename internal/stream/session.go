@@ -110,6 +110,9 @@ type Session struct {
 	ScrapedUntil func(source Source, t int64) int64
 	// DownSince, if not nil, is Monitor.DownSince. Without it, a large warm-up is left out.
 	DownSince func(source Source, at int64) int64
+	// StoresSeries makes a checkpoint with held values keep the names from Stream.NameSeries. It needs cluster
+	// format 10.
+	StoresSeries bool
 
 	store            Store
 	now              time.Time
@@ -203,6 +206,7 @@ type Stream struct {
 	id               Identity
 	storedCheckpoint []byte
 	state            streamState
+	series           heldSeries // see NameSeries
 
 	// oldCheckpointRemoval is set if the stream has taken over a checkpoint that was stored under
 	// another key. The write removes the checkpoint from that key.
@@ -383,6 +387,9 @@ func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
 func (st *Stream) Change() (Change, error) {
 	s, state := st.session, st.state
 	old, oldEvidence, oldBody := splitCheckpoint(st.storedCheckpoint)
+	if s.StoresSeries {
+		state.evidence.series = st.series
+	}
 	evidence := state.evidence.appendTo(make([]byte, 0, 64))
 	// A checkpoint names no sender if the stream is new, or if it was written at cluster format 1.
 	isUnlinked := old.Sender == 0

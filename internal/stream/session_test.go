@@ -22,7 +22,12 @@ type fakeStore struct {
 	hasArrived func(Sibling) bool
 	downSince  func(Source, int64) int64
 	scrapes    map[Source]ScrapeTimes // the leader's memory
+
+	storesSeries bool
 }
+
+// The series of all streams of a fakeStore.
+const fakeMetric, fakeNode = "fake_metric", "fake-node"
 
 func newFakeStore(t rapid.TB) *fakeStore {
 	return &fakeStore{t: t, values: make(map[Key][]byte), now: noon.Add(24 * time.Hour), scrapes: make(map[Source]ScrapeTimes)}
@@ -58,6 +63,7 @@ func (s *fakeStore) session() *Session {
 	session := NewSession(s, s.now, nil)
 	session.HasArrived = s.hasArrived
 	session.DownSince = s.downSince
+	session.StoresSeries = s.storesSeries
 	session.ScrapedUntil = func(source Source, t int64) int64 { return s.scrapes[source].ScrapedUntil(t) }
 	return session
 }
@@ -105,6 +111,8 @@ func (s *fakeStore) applyRequest(id Identity, points ...Point) ([]Result, error)
 	if err != nil {
 		return nil, fmt.Errorf("open: %w", err)
 	}
+	st.NameSeries(fakeMetric, fakeNode)
+
 	results := make([]Result, len(points))
 	for i, p := range points {
 		if results[i], err = st.Next(p); err != nil {
@@ -301,7 +309,7 @@ func TestCheckpoint_BytesArePinned(t *testing.T) {
 // FuzzCheckpoint checks that headers, delta segments and sender records each have exactly one
 // encoding.
 func FuzzCheckpoint(f *testing.F) {
-	for _, seed := range []string{pinnedCheckpoint, pinnedSender, pinnedEvidence} {
+	for _, seed := range []string{pinnedCheckpoint, pinnedSender, pinnedEvidence, pinnedHeldSeries} {
 		b, err := hex.DecodeString(seed)
 		if err != nil {
 			f.Fatal(err)

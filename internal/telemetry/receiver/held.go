@@ -11,12 +11,13 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 const (
-	// maxHeldPoints bounds heldPoints. Further points stay listed after they are confirmed, and are
-	// confirmed only by a next point of their stream.
+	// maxHeldPoints bounds heldPoints. Further points stay listed after they are confirmed, and wait
+	// for room or for a next point of their stream.
 	maxHeldPoints = 1 << 16
 
 	// heldPointLifetime must exceed the time for which package stream holds a first point.
@@ -29,7 +30,7 @@ const (
 
 // heldPoints holds the points whose values wait in a checkpoint. The leader rechecks their streams
 // when they are due, because a stream may send no further point. Losing the table never counts a
-// value twice. The zero value is ready for use. It is safe for concurrent use.
+// value twice, and adoptHeldValues refills it. The zero value is ready for use. It is safe for concurrent use.
 type heldPoints struct {
 	mu       sync.Mutex
 	byStream map[stream.Key]*heldPoint
@@ -91,6 +92,44 @@ func (h *heldPoints) await(p *intake.Point, sibling *stream.Sibling) {
 	}
 }
 
+// awaitSilence makes the step that a Recheck point settles wait for silence, unless it does already.
+func (h *heldPoints) awaitSilence(p *intake.Point) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	held := h.byStream[p.Stream.Key]
+	if held == nil || held.recheck.At < p.At {
+		delete(h.byStream, p.Stream.Key)
+		held = h.insert(p)
+	}
+	if held != nil && !held.awaitsSilence {
+		held.recheck.At = p.At
+		held.heldAt = time.Now()
+		held.awaitsSilence = true
+	}
+}
+
+func (h *heldPoints) awaitsSibling(key stream.Key) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	held := h.byStream[key]
+	return held != nil && held.awaits != nil
+}
+
+// namingRechecks returns a point for each entry that settles no step, and only writes its checkpoint again.
+func (h *heldPoints) namingRechecks() (rechecks []intake.Point) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+
+	for _, held := range h.byStream {
+		p := *held.recheck
+		p.At++
+		rechecks = append(rechecks, p)
+	}
+	return rechecks
+}
+
 // insert adds an entry for p and returns it, or nil if the table is full. The caller holds h.mu.
 func (h *heldPoints) insert(p *intake.Point) *heldPoint {
 	if len(h.byStream) >= maxHeldPoints {
@@ -139,10 +178,28 @@ func (h *heldPoints) dueRechecks(jumpTimeout time.Duration, hasArrived func(stre
 	return rechecks
 }
 
-// runRecheckLoop commits the rechecks that are due, until ctx ends.
+// runRecheckLoop commits the rechecks that are due while this member leads, until ctx ends.
 func (rc *Receiver) runRecheckLoop(ctx context.Context) {
+	var leadsSince, adoptedAt time.Time
 	for range throttle.Ticks(ctx, recheckInterval) {
-		if err := rc.commitRechecks(ctx, stream.JumpTimeout); err != nil && ctx.Err() == nil {
+		if !rc.Node.IsLeader() {
+			leadsSince = time.Time{}
+		} else if leadsSince.IsZero() {
+			leadsSince = time.Now()
+		}
+
+		err := rc.commitRechecks(ctx, stream.JumpTimeout)
+		if err == nil && !leadsSince.IsZero() && rc.Node.FormatEnabled(storage.ClusterFormat10) && time.Since(adoptedAt) >= adoptionInterval {
+			if adoptedAt.IsZero() { // the values that were held at format 9 have no names yet
+				err = rc.commitRecheckPoints(ctx, rc.heldPoints.namingRechecks())
+			}
+			if err == nil {
+				adoptedAt = time.Now()
+				err = rc.adoptHeldValues(ctx, time.Since(leadsSince))
+			}
+		}
+
+		if err != nil && ctx.Err() == nil {
 			rc.Errors.Log.Info("held values not committed, will retry", "error", err)
 		}
 	}
@@ -151,7 +208,14 @@ func (rc *Receiver) runRecheckLoop(ctx context.Context) {
 // commitRechecks settles the held points that are due, if this member leads.
 func (rc *Receiver) commitRechecks(ctx context.Context, jumpTimeout time.Duration) error {
 	rechecks := rc.heldPoints.dueRechecks(jumpTimeout, rc.monitor.HasArrived)
-	if len(rechecks) == 0 || !rc.Node.IsLeader() {
+	if !rc.Node.IsLeader() {
+		return nil
+	}
+	return rc.commitRecheckPoints(ctx, rechecks)
+}
+
+func (rc *Receiver) commitRecheckPoints(ctx context.Context, rechecks []intake.Point) error {
+	if len(rechecks) == 0 {
 		return nil
 	}
 

@@ -75,6 +75,8 @@ func (u *streamUpdate) prepareBatch(rc *Receiver, v *entryLimits, stored storage
 	if err != nil {
 		return err
 	}
+	st.NameSeries(u.points[0].Metric, u.points[0].Node)
+
 	var reports []storage.SeriesReport
 	var r stream.Result
 	for i, p := range u.points {

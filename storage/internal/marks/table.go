@@ -53,6 +53,7 @@ type header struct {
 	senderHash, familyHash uint64
 	nameAndStartHash       uint32
 	streamEnded            bool
+	holding                metricstream.Holding
 
 	checksum uint32  // CRC of the value; see markChecksum
 	edges    edgesID // the list that the row refers to
@@ -270,6 +271,7 @@ func newHeader(key Key, value []byte, changedMs int64) header {
 		m.senderHash, m.familyHash, m.nameAndStartHash = h.Sender, h.Family, h.Group
 		m.lastPointMs = h.LastMs
 		m.streamEnded = h.EndedMs != 0
+		m.holding = metricstream.HoldingOf(value)
 		if m.senderHash == 0 {
 			m.lastPointMs = changedMs
 		}

@@ -1,0 +1,92 @@
+package stream
+
+import (
+	"bytes"
+	"encoding/hex"
+	"testing"
+)
+
+const pinnedHeldSeries = "4108" + "0000000000000001" + "02" + "17" + // header, and the length of the evidence
+	"28" + "030801" + "0000000000000000" + "0b0000010007" + "016d" + "016e" + "01" + "120201"
+
+func TestHolder_HasAPinnedEncoding(t *testing.T) {
+	h, err := newHistogram(scrapedBy(1, 0, 7))
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	e := evidence{held: heldValues{heldForNextPoint, 8, 9, 0, &h}, series: heldSeries{"m", "n", true}}
+	checkpoint := Header{Sender: 1, LastMs: 2}.encodeWithBody(e.appendTo(nil), []byte{deltaSegmentsVersion, 2, 1})
+	if got := hex.EncodeToString(checkpoint); got != pinnedHeldSeries || Check(checkpoint) != nil {
+		t.Errorf("checkpoint = %s, Check = %v, want %s", got, Check(checkpoint), pinnedHeldSeries)
+	}
+}
+
+// recheckFromCheckpoint applies the Recheck point that only the checkpoint describes, and returns the counted values.
+func (s *fakeStore) recheckFromCheckpoint(key Key, want Holding) uint64 {
+	s.t.Helper()
+	h, err := HolderOf(key, s.values[key])
+	if got := HoldingOf(s.values[key]); err != nil || got != want || h.Metric != fakeMetric || h.Node != fakeNode {
+		s.t.Fatalf("the checkpoint has the holding %d and the holder %+v, %v; want %d and its series", got, h, err, want)
+	}
+
+	before, _ := Split(s.values[key])
+	counted := countedValues(s.apply(h.Stream, h.Recheck))
+	if after, _ := Split(s.values[key]); after != before {
+		s.t.Errorf("the recheck changed the header from %+v to %+v", before, after)
+	}
+	return counted
+}
+
+func TestHolder_SettlesAJumpAndLeavesNoName(t *testing.T) {
+	s := newFakeStore(t)
+	s.storesSeries = true
+	s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
+
+	key := scrapedIdentity("a").Key
+	if got := s.recheckFromCheckpoint(key, HoldsForSilence); got != 900_000 {
+		t.Errorf("the recheck counts %d values, want 900000", got)
+	}
+	if HoldingOf(s.values[key]) != HoldsNothing || bytes.Contains(s.values[key], []byte(fakeNode)) {
+		t.Errorf("the checkpoint %q still names its series", s.values[key])
+	}
+}
+
+func TestHolder_ConfirmsAFirstPointOnceItsSiblingArrives(t *testing.T) {
+	s := newFakeStore(t)
+	s.storesSeries = true
+	old, added := scrapedIdentity("404"), scrapedIdentity("504")
+	s.send(old, scrapedBy(1, 0, 1), "unknown_age")
+	s.send(added, scrapedBy(1, 45, 50), "ambiguous")
+
+	for i, want := range []uint64{0, 50} {
+		s.hasArrived = func(Sibling) bool { return i > 0 }
+		if got := s.recheckFromCheckpoint(added.Key, HoldsForSibling); got != want {
+			t.Errorf("recheck %d counts %d values, want %d", i, got, want)
+		}
+	}
+	if got := HoldingOf(s.values[old.Key]); got != HoldsForPoint {
+		t.Errorf("HoldingOf(the first point of a new sender) = %d, want HoldsForPoint", got)
+	}
+}
+
+func TestHolder_IsNotStoredBeforeFormat10(t *testing.T) {
+	s := newFakeStore(t)
+	s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
+	if checkpoint := s.values[scrapedIdentity("a").Key]; bytes.Contains(checkpoint, []byte(fakeNode)) {
+		t.Errorf("the checkpoint %q names its series", checkpoint)
+	}
+}
+
+func TestWithoutHeldValues_LeavesOnlyLaterValuesToCount(t *testing.T) {
+	s := newFakeStore(t)
+	s.storesSeries = true
+	s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
+
+	id := scrapedIdentity("a")
+	var err error
+	if s.values[id.Key], err = WithoutHeldValues(s.values[id.Key]); err != nil || bytes.Contains(s.values[id.Key], []byte(fakeNode)) {
+		t.Fatalf("WithoutHeldValues = %q, %v, want a checkpoint without names", s.values[id.Key], err)
+	}
+	s.play("45:5900200=100 60:5900300=100", pointForms["native"])
+}

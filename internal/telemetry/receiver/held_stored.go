@@ -1,0 +1,136 @@
+package receiver
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// From cluster format 10 on, a checkpoint with held values names its series. So the leader finds them whoever
+// committed them, and a delete finds those that it selects.
+
+// adoptionInterval is how often the leader looks for held values that heldPoints lacks. A longer one delays
+// their recheck. A shorter one scans the headers of all checkpoints more often.
+const adoptionInterval = 10 * time.Second
+
+// discardsPerEntry is a number of checkpoints that fit into a log entry, whatever their size.
+const discardsPerEntry = 200
+
+// storedHolder is a checkpoint with held values.
+type storedHolder struct {
+	mark    storage.Mark
+	holding stream.Holding
+	recheck intake.Point
+}
+
+// eachHolder calls fn for those of the keys whose checkpoints still hold values.
+func (rc *Receiver) eachHolder(ctx context.Context, keys []storage.MarkKey, fn func(*storedHolder) error) error {
+	for part := range slices.Chunk(keys, checkpointsPerRead) {
+		marks, err := rc.Node.Store().CurrentMarks(ctx, part)
+		if err != nil {
+			return err
+		}
+
+		for _, mark := range marks {
+			holding := stream.HoldingOf(mark.Value)
+			if holding == stream.HoldsNothing {
+				continue
+			}
+
+			h, err := stream.HolderOf(mark.Key, mark.Value)
+			if err == nil {
+				err = fn(&storedHolder{mark, holding, intake.Point{Metric: h.Metric, Node: h.Node, Stream: h.Stream, Point: h.Recheck}})
+			}
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// adoptHeldValues takes over the held values that heldPoints does not wait for: those of an earlier leader, of a
+// commit whose result was lost, or of a full table. This member has led for the given time.
+func (rc *Receiver) adoptHeldValues(ctx context.Context, ledFor time.Duration) error {
+	keys := rc.Node.Store().HoldingStreams(func(h stream.Holding, age time.Duration) bool {
+		// A first point may wait for ever. Its age does not count while the cluster was unavailable.
+		return h == stream.HoldsForSilence || h == stream.HoldsForSibling && min(age, ledFor) <= heldPointLifetime
+	})
+
+	var rechecks []intake.Point
+	err := rc.eachHolder(ctx, keys, func(h *storedHolder) error {
+		switch {
+		case h.holding == stream.HoldsForSilence:
+			rc.heldPoints.awaitSilence(&h.recheck)
+		case h.holding == stream.HoldsForSibling && !rc.heldPoints.awaitsSibling(h.mark.Key):
+			rechecks = append(rechecks, h.recheck) // the recheck finds the sibling again
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return rc.commitRecheckPoints(ctx, rechecks)
+}
+
+// discardHeldValues removes the held values that a delete selects, and with them the names of their series.
+func (rc *Receiver) discardHeldValues(ctx context.Context, d *storage.Deletion) error {
+	selector, err := window.ParseSelector(d.Metric)
+	if err != nil {
+		return err
+	}
+	nodes, err := window.CompileNodes(d.Nodes)
+	if err != nil {
+		return err
+	}
+	cluster, _ := rc.Node.Store().Cluster()
+
+	// A first point of a stream that has long been silent is as good as refuted. It would keep its names for days, so
+	// it goes whatever its time.
+	isAbandoned := make(map[storage.MarkKey]bool)
+	for _, key := range rc.Node.Store().HoldingStreams(func(h stream.Holding, age time.Duration) bool {
+		return h != stream.HoldsForSilence && age > storage.StreamSilence
+	}) {
+		isAbandoned[key] = true
+	}
+
+	isSelected := func(h *storedHolder) bool {
+		start := cluster.Tiers.Base().Floor((h.recheck.At - 1) / int64(time.Second))
+		return (d.Span.Contains(start) || isAbandoned[h.mark.Key]) && selector.Match(h.recheck.Metric) && nodes.Match(h.recheck.Node)
+	}
+
+	// A point may change a checkpoint after it is read. Then it is read again.
+	keys := rc.Node.Store().HoldingStreams(func(stream.Holding, time.Duration) bool { return true })
+	for len(keys) > 0 {
+		part := keys[:min(len(keys), discardsPerEntry)]
+		keys = keys[len(part):]
+
+		var writes []storage.Marked
+		err := rc.eachHolder(ctx, part, func(h *storedHolder) (err error) {
+			if isSelected(h) {
+				h.mark.Value, err = stream.WithoutHeldValues(h.mark.Value)
+				writes = append(writes, storage.Marked{Marks: []storage.Mark{h.mark}})
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+
+		outcomes, err := rc.Node.IngestMarked(ctx, writes)
+		if err != nil {
+			return err
+		}
+		for i, o := range outcomes {
+			if key := writes[i].Marks[0].Key; o.Status == storage.Moved {
+				keys = append(keys, key)
+			}
+		}
+	}
+	return nil
+}
