@@ -229,7 +229,8 @@ const nativeTimeout = 30 * time.Second
 // Layout describes the series that a classic histogram had at its last checkpoint: the edges of its
 // buckets, and whether it had a _sum series.
 type Layout struct {
-	// Edges are the bucket edges in ascending order, without the edges between two empty buckets.
+	// Edges are the bucket edges in ascending order. Unless the checkpoint has a layout, they lack the
+	// edges between two empty buckets.
 	Edges  []float64
 	HasSum bool
 
@@ -247,7 +248,12 @@ func LayoutOf(checkpoint []byte) Layout {
 	if !s.lastHistogram.isExplicit() {
 		return Layout{Replica: s.activeReplicaHash, IngestedSince: s.valuesIngestedSince}
 	}
-	return Layout{s.lastHistogram.explicitBuckets.edges, isKnown(s.lastHistogram.sum), s.activeReplicaHash, s.valuesIngestedSince}
+
+	edges := s.lastHistogram.layout
+	if len(edges) == 0 {
+		edges = s.lastHistogram.explicitBuckets.edges
+	}
+	return Layout{edges, isKnown(s.lastHistogram.sum), s.activeReplicaHash, s.valuesIngestedSince}
 }
 
 // isIngestingNativeForm reports whether a scraped stream currently takes its values from the native

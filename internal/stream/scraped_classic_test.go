@@ -198,9 +198,9 @@ func TestScraped_ExtendedEncoding(t *testing.T) {
 func TestLayoutOf(t *testing.T) {
 	s, id := newFakeStore(t), scrapedIdentity("x")
 	p := classicAt(0, 1, 1)
-	p.Explicit.Sum = new(5.0)
+	p.Explicit = &sketch.Explicit{Edges: []float64{2, 4, 8}, Counts: []uint64{1, 0, 0, 0}, Sum: new(1.0)}
 	s.send(id, p, "unknown_age")
-	if got := LayoutOf(s.values[id.Key]); !slices.Equal(got.Edges, []float64{2, 4}) || !got.HasSum {
-		t.Errorf("LayoutOf = %+v, want the edges 2 and 4, and a sum", got)
+	if got := LayoutOf(s.values[id.Key]); !slices.Equal(got.Edges, p.Explicit.Edges) || !got.HasSum {
+		t.Errorf("LayoutOf = %+v, want all edges, and a sum", got)
 	}
 }
