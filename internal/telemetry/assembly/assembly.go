@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/pending"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -74,7 +75,8 @@ type Sample struct {
 	Edge   float64 // the le label of a Bucket sample: finite or +Inf
 	Value  float64
 
-	// Start and At are Unix nanoseconds. At is positive. Start is 0 if unknown, and not after At.
+	// Start and At are whole milliseconds in Unix nanoseconds. At is positive. Start is 0 if unknown,
+	// and not after At.
 	Start, At int64
 }
 
@@ -126,6 +128,9 @@ type Batch struct {
 	// HasBacklog is true if some input samples were not accepted, because too many scrapes are
 	// pending or the Assembler is draining. The sender must retry them later.
 	HasBacklog bool
+	// NeedsLog is true if the input may be acknowledged only after Finish, and after the records of
+	// a later call to TakeChanges or TakeBase are durable.
+	NeedsLog bool
 
 	histograms []*histogram
 	numPoints  int
@@ -147,8 +152,8 @@ func (b *Batch) buildPoints() {
 	}
 }
 
-// Assembler holds classic histograms while their samples arrive. The zero value is ready
-// for use. It is safe for concurrent use.
+// Assembler holds classic histograms while their samples arrive, during one leadership. The zero
+// value is ready for use. It is safe for concurrent use.
 type Assembler struct {
 	// MaxBytes bounds the estimated memory of the histograms. Zero means DefaultMaxBytes.
 	MaxBytes int
@@ -162,13 +167,19 @@ type Assembler struct {
 	busyHistograms         histogramList // histograms with pending or ready scrapes
 	sizeBytes              int
 	busyBytes              int // the share of busyHistograms in sizeBytes
-	newestScrapeAtByTarget map[targetID]int64
+	targetsByID            map[targetID]target
 	orphanSums             orphanSumCache
 	gaugeDeclaredAtByName  map[string]instant
 	numDrains              int  // calls to BeginDrain without EndDrain
 	isSealed               bool // see Seal
 	numAddCalls            uint64
 	epoch                  time.Time // origin of all instants
+
+	isLogging         bool   // the caller acknowledges no sample before it is in the pending list
+	numBases          uint64 // calls to TakeBase
+	changedHistograms []*histogram
+	writer            pending.Writer
+	sampleBuffer      []pending.Sample
 }
 
 // instant is a positive time since Assembler.epoch. Unlike a time.Time, it is small and has no
@@ -189,32 +200,19 @@ type seriesID struct {
 
 func (s *Series) id() seriesID { return seriesID{s.Stream.Key, s.Replica} }
 
-// UnknownStreams lists the streams of the histograms that appear in the input but are not yet in
-// memory. The caller must read the checkpoint of each listed stream, convert it with
-// stream.LayoutOf, and pass the results to Add.
-func (a *Assembler) UnknownStreams(in Input) []stream.Key {
+// Pause takes d out of all waits. The caller pauses while it rejects samples, so that no scrape
+// times out for lack of them.
+func (a *Assembler) Pause(d time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var keys []stream.Key
-	listed := make(map[stream.Key]bool)
-	var last *Series
-	for i := range in.Samples {
-		s := &in.Samples[i]
-		if s.Part != Bucket || s.Series == last {
-			continue
-		}
-		last = s.Series
-		if key := last.Stream.Key; a.findHistogram(last) == nil && !listed[key] {
-			keys, listed[key] = append(keys, key), true
-		}
+	if !a.epoch.IsZero() {
+		a.epoch = a.epoch.Add(d)
 	}
-	return keys
 }
 
 // Add records the samples of a request. It returns the scrapes of those samples' histograms that
-// are now ready to be committed. The argument stored maps each stream listed by UnknownStreams to
-// the bucket edges in its checkpoint.
-func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, t time.Time) *Batch {
+// are now ready to be committed. The argument stored comes from ReadStored.
+func (a *Assembler) Add(in Input, stored Stored, t time.Time) *Batch {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := a.toInstant(t)
@@ -222,8 +220,7 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, t time.Ti
 	b, numLagging := new(Batch), a.countLaggingSamples(in.Samples)
 	var touched []*histogram
 	a.numAddCalls++
-	// Add buckets first: _sum and _count are recognised as part of a histogram only once the histogram
-	// has a bucket.
+	// Add buckets first, because they show that a _sum or _count is part of a histogram.
 	for _, buckets := range []bool{true, false} {
 		for i := range in.Samples {
 			s := &in.Samples[i]
@@ -236,17 +233,18 @@ func (a *Assembler) Add(in Input, stored map[stream.Key]stream.Layout, t time.Ti
 		}
 	}
 	for _, h := range touched {
-		a.collectReadyScrapes(h, b, nil, now)
+		isInBatch := a.collectReadyScrapes(h, b, nil, now)
+		b.NeedsLog = a.markTouched(h, isInBatch) || b.NeedsLog
 	}
 	b.buildPoints()
 	return a.evictAndReportSize(b)
 }
 
-// addSample records a sample and returns its histogram. A bucket sample creates the histogram if
-// necessary. The result is nil if the sample is not admitted, or belongs to no known histogram.
-func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]stream.Layout, b *Batch, now instant) *histogram {
+// addSample records a sample and returns its histogram, which it creates if necessary. The result is
+// nil if the sample is not admitted, or may be of a summary.
+func (a *Assembler) addSample(s *Sample, isLagging bool, stored Stored, b *Batch, now instant) *histogram {
 	h := a.findHistogram(s.Series)
-	if h == nil && s.Part != Bucket {
+	if h == nil && !a.provesHistogram(s, stored) {
 		a.orphanSums.add(s)
 		return nil
 	}
@@ -255,12 +253,14 @@ func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]s
 		return h
 	}
 	startsScrape := h == nil || s.At > h.lastResolvedScrapeAt && h.scrapeAt(s.At) == nil
-	if !a.admitsSample(h, startsScrape, isLagging) {
+	if !a.admitsSample(h, s.At, startsScrape, isLagging) {
 		b.HasBacklog = true
 		return nil
 	}
 	if h == nil {
-		h = a.createHistogram(s, stored)
+		h = a.createHistogram(s.Series, s.At, stored.streams[s.Series.Stream.Key])
+	} else if h.isRestored {
+		a.adoptIdentity(h, s.Series)
 	}
 	a.moveToList(&a.busyHistograms, h)
 	h.lastUsedAt = now
@@ -270,7 +270,7 @@ func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]s
 	if !h.addSample(s, b, now) {
 		b.Events[Overflow]++
 	} else if startsScrape {
-		a.newestScrapeAtByTarget[h.targetID()] = max(a.newestScrapeAtByTarget[h.targetID()], s.At)
+		a.recordScrape(h, s.At)
 		for _, cached := range a.orphanSums.take(s.Series, s.At) {
 			if cached.part != Bucket {
 				h.addSample(&Sample{Part: cached.part, Stale: cached.isStale, Value: cached.value, Start: s.Start, At: s.At}, b, now)
@@ -281,19 +281,37 @@ func (a *Assembler) addSample(s *Sample, isLagging bool, stored map[stream.Key]s
 	return h
 }
 
-func (a *Assembler) createHistogram(s *Sample, stored map[stream.Key]stream.Layout) *histogram {
-	if a.histogramsByID == nil {
-		a.histogramsByID, a.sameNameHistogramsByID = make(map[seriesID]*histogram), make(map[targetAndMetricName]*sameNameHistograms)
-		a.newestScrapeAtByTarget = make(map[targetID]int64)
+// provesHistogram reports whether a sample without a histogram in memory belongs to one. Remote write
+// 1.0 has no types, so a _sum or _count does only if its name is known to have buckets.
+func (a *Assembler) provesHistogram(s *Sample, stored Stored) bool {
+	switch s.Part {
+	case Bucket:
+		return true
+	case GaugeMark:
+		return false
 	}
-	h := &histogram{Series: *s.Series, firstSampleAt: s.At, isGauge: a.orphanSums.takeGaugeMark(s.Series)}
-	layout, ok := stored[h.Stream.Key]
-	if ok {
-		h.initExpectedEdges(layout)
+	return stored.streams[s.Series.Stream.Key].isClassic || a.sameNameHistogramsByID[s.Series.targetAndMetricName()] != nil
+}
+
+func (a *Assembler) createHistogram(s *Series, firstSampleAt int64, stored storedStream) *histogram {
+	if a.histogramsByID == nil {
+		a.histogramsByID = make(map[seriesID]*histogram)
+		a.sameNameHistogramsByID = make(map[targetAndMetricName]*sameNameHistograms)
+		a.targetsByID = make(map[targetID]target)
+	}
+
+	h := &histogram{Series: *s, firstSampleAt: firstSampleAt, isGauge: a.orphanSums.takeGaugeMark(s)}
+	if stored.hasCheckpoint {
+		h.storedPointAt = stored.lastPointAt
+		h.initExpectedEdges(stored.Layout)
 	}
 	h.histogram, a.histogramsByID[h.id()] = h, h
-	a.addToSameNameSet(h, ok && layout.Replica == h.Replica)
+	a.addToSameNameSet(h, stored)
 	return h
+}
+
+func (a *Assembler) isGauge(h *histogram) bool {
+	return h.isGauge || len(a.gaugeDeclaredAtByName) > 0 && a.gaugeDeclaredAtByName[h.Metric.Name()] != 0
 }
 
 func (a *Assembler) declareGauges(names []string, now instant) {
@@ -332,12 +350,14 @@ func (a *Assembler) Due(t time.Time) *Batch {
 	return a.evictAndReportSize(b)
 }
 
-// collectReadyScrapes adds the scrapes of h that need no more samples to the batch b. A histogram
-// is in at most one batch at a time, so that its points are committed in order.
-func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now instant) {
-	isGauge := h.isGauge || len(a.gaugeDeclaredAtByName) > 0 && a.gaugeDeclaredAtByName[h.Metric.Name()] != 0
+// collectReadyScrapes adds the scrapes of h that need no more samples to the batch b, and reports
+// whether there are any. A histogram is in at most one batch at a time, so that its points are
+// committed in order.
+func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now instant) (isInBatch bool) {
+	isGauge := a.isGauge(h)
 	for len(h.pendingScrapes) > 0 {
-		event, ok := h.classifyOldestScrape(stalls, now, a.isSealed || len(h.pendingScrapes) > maxPendingScrapes)
+		isOverdue := a.isSealed || len(h.pendingScrapes) > maxPendingScrapes || h.pendingScrapes[0].scrapedAt <= h.overdueUntil
+		event, ok := h.classifyOldestScrape(stalls, now, isOverdue)
 		if !ok {
 			break
 		}
@@ -346,17 +366,22 @@ func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTime
 		}
 		h.resolveOldestScrape(event, b)
 	}
-	if !isGauge {
+	if !isGauge && !a.isLogging {
 		h.queueProvisionalBaseline()
 	}
-	if len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && !b.IsFull() && (a.isSealed || !h.mustWaitForOlderHistogram(now)) {
+
+	isInBatch = len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && !b.IsFull() && !a.mustWaitForOlderHistogram(h, now)
+	if isInBatch {
 		b.numPoints += len(h.readyScrapes)
 		if !h.hasCheckpoint {
 			b.addLastSampleTimes(h.sameNameHistograms)
 		}
 		h.numScrapesBeingCommitted, b.histograms = len(h.readyScrapes), append(b.histograms, h)
 	}
+
+	a.markIfTrimmed(h)
 	a.updateSizeAndIdleState(h)
+	return isInBatch
 }
 
 // Finish completes the commit of a batch. If retry is true, the commit has failed, and a later
@@ -365,76 +390,12 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, h := range b.histograms {
-		if h.list == nil {
-			continue // a call to Assembler.Reset has discarded this histogram during the commit
-		}
 		if !retry {
-			h.hasCheckpoint, h.sameNameHistograms.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline, true
+			a.recordCheckpoint(h, h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline)
 			h.dropOldestScrapes(&h.readyScrapes, h.numScrapesBeingCommitted)
+			a.markIfTrimmed(h)
 		}
 		h.numScrapesBeingCommitted = 0
 		a.updateSizeAndIdleState(h)
 	}
-}
-
-// BeginDrain prepares for a planned loss of leadership. Until EndDrain, Add accepts only the samples
-// of lagging shards, which complete the pending scrapes. Drains may overlap.
-func (a *Assembler) BeginDrain() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.numDrains++
-}
-
-// AwaitsSamples reports whether a scrape lacks expected samples that are likely to arrive soon.
-func (a *Assembler) AwaitsSamples(t time.Time) bool {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	now := a.toInstant(t)
-	for h := a.busyHistograms.first; h != nil && !a.isSealed; h = h.next {
-		if len(h.pendingScrapes) > 0 {
-			if sc := h.pendingScrapes[len(h.pendingScrapes)-1]; !h.isComplete(sc) && now-sc.firstArrivalAt < quietPeriod {
-				return true
-			}
-		}
-	}
-	return false
-}
-
-// Seal ends all waiting for the rest of a drain: Add accepts no samples, and Due releases every
-// scrape. It reports whether all scrapes have been committed, and may be called repeatedly.
-func (a *Assembler) Seal() (isEmpty bool) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.isSealed = true
-	return a.busyHistograms.first == nil
-}
-
-// EndDrain undoes BeginDrain and Seal.
-func (a *Assembler) EndDrain() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.numDrains--
-	a.isSealed = a.isSealed && a.numDrains > 0
-}
-
-// Reset discards all histograms, and returns the outcomes of their uncommitted scrapes. A member
-// calls it when it is not the leader.
-func (a *Assembler) Reset() *outcome.Tally {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	lost := new(outcome.Tally)
-	for h := a.busyHistograms.first; h != nil; h = h.next {
-		for _, sc := range slices.Concat(h.readyScrapes[h.numScrapesBeingCommitted:], h.pendingScrapes) {
-			if sc.needsOutcome() {
-				lost.Add(reasonLeaderChange, h.describe(sc.scrapedAt))
-			}
-		}
-	}
-	for _, h := range a.histogramsByID {
-		h.unlink()
-	}
-	a.index.reset()
-	a.histogramsByID, a.sameNameHistogramsByID, a.newestScrapeAtByTarget, a.gaugeDeclaredAtByName = nil, nil, nil, nil
-	a.orphanSums, a.sizeBytes, a.busyBytes = orphanSumCache{}, 0, 0
-	return lost
 }

@@ -47,7 +47,7 @@ type fixture struct {
 	Assembler
 	t        *testing.T
 	now      time.Time
-	stored   map[stream.Key]stream.Layout
+	stored   Stored
 	counts   [Events]uint64
 	outcomes map[string]uint64 // by code
 }
@@ -62,6 +62,12 @@ func settledFixture(t *testing.T) *fixture {
 	f.send(0, "1=0 2=0 inf=0 sum=0", "")
 	f.wait(quietPeriod, "0:[1 2][0 0 0]0")
 	return f
+}
+
+// withCheckpoint returns the state in which only label set 0 has a checkpoint.
+func withCheckpoint(l stream.Layout) Stored {
+	s := storedStream{Layout: l, hasCheckpoint: true, siblingReplica: l.Replica, isClassic: true}
+	return Stored{streams: map[stream.Key]storedStream{labelSet(0).Stream.Key: s}}
 }
 
 // describe writes each point as scrape:[edges][counts]sum, except for provisional ones. A conflicting
@@ -152,7 +158,7 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 	f.send(1, "1=1", "1:[1 2][1 2 1]9")
 	f.send(1, "1=1", "")
 	f.wait(time.Hour, "")
-	if len(f.histogramsByID)+len(f.sameNameHistogramsByID)+len(f.newestScrapeAtByTarget)+f.sizeBytes+f.busyBytes != 0 {
+	if len(f.histogramsByID)+len(f.sameNameHistogramsByID)+len(f.targetsByID)+f.sizeBytes+f.busyBytes != 0 {
 		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.sameNameHistogramsByID), f.sizeBytes)
 	}
 }
@@ -192,9 +198,9 @@ func TestAssembler_ReleasesPartialScrapeOnlyAsLastResort(t *testing.T) {
 
 func TestAssembler_TakesTheLayoutFromTheCheckpoint(t *testing.T) {
 	f := newFixture(t)
-	f.stored = map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {Edges: []float64{1}}}
-	if keys := f.UnknownStreams(samples(labelSet(0), 0, "1=0 2=0")); len(keys) != 1 {
-		t.Errorf("Unknown = %x, want one key", keys)
+	f.stored = withCheckpoint(stream.Layout{Edges: []float64{1}})
+	if keys, _ := f.findUnknownSeries(samples(labelSet(0), 0, "1=0 2=0")); len(keys) != 1 {
+		t.Errorf("findUnknownSeries = %v, want one", keys)
 	}
 	f.send(0, "2=1 inf=1", "") // the other buckets went to the previous leader
 	f.wait(time.Minute, "")
@@ -233,7 +239,7 @@ func TestAssembler_DiscardsInvalidAndGaugeHistograms(t *testing.T) {
 	f.wantEvents(Invalid, 5)
 	f.send(6, "1=0 2=0 inf=1 sum=nan", "6:[1 2][0 0 1]")
 
-	f.commit(f.Add(Input{GaugeNames: []string{"lat"}}, nil, f.now))
+	f.commit(f.Add(Input{GaugeNames: []string{"lat"}}, Stored{}, f.now))
 	f.send(7, "1=0 2=0 inf=1 sum=1", "")
 	f.wantEvents(Gauge, 1)
 	f.wantOutcomes(map[string]uint64{"invalid_counts": 5, "gauge_histogram": 1})
@@ -247,25 +253,27 @@ func TestAssembler_DiscardsInvalidAndGaugeHistograms(t *testing.T) {
 
 func TestAssembler_CommitsInOrderAndRetries(t *testing.T) {
 	f := settledFixture(t)
-	failing := f.Add(samples(labelSet(0), 1, "1=1 2=1 inf=1 sum=1"), nil, f.now)
+	failing := f.Add(samples(labelSet(0), 1, "1=1 2=1 inf=1 sum=1"), Stored{}, f.now)
 	f.send(2, "1=2 2=2 inf=2 sum=2", "")
 	f.Finish(failing, true)
 	f.wait(0, "1:[1 2][1 0 0]1 2:[1 2][2 0 0]2")
 
-	deposed := f.Add(samples(labelSet(0), 3, "1=2 2=2 inf=2 sum=2"), nil, f.now)
+	deposed := f.Add(samples(labelSet(0), 3, "1=2 2=2 inf=2 sum=2"), Stored{}, f.now)
 	f.send(4, "1=2", "")
 	f.send(5, "sum=2", "")
-	f.record(f.Reset())
+	f.record(f.LostScrapes())
 	f.wantOutcomes(map[string]uint64{"leader_change": 1})
+	f.TakeBase()
+	f.record(f.LostScrapes())
+	f.wantOutcomes(nil)
 	f.Finish(deposed, true)
-	f.wait(time.Hour, "")
 }
 
 func TestAssembler_ReportsWhenALabelSetAppeared(t *testing.T) {
 	appeared := func(firstScrape string) int64 {
 		f := newFixture(t)
 		f.send(0, firstScrape, "")
-		f.commit(f.Add(samples(labelSet(1), 1, "1=1 inf=1"), nil, f.now))
+		f.commit(f.Add(samples(labelSet(1), 1, "1=1 inf=1"), Stored{}, f.now))
 		f.send(1, "1=1 inf=1", "")
 		b := f.Due(noon.Add(quietPeriod))
 		if got := b.LastSampleAt[labelSet(0).Stream.Key]; got != scrapeTime(1) {
@@ -288,7 +296,7 @@ func TestAssembler_InheritsNothingFromAnotherReplica(t *testing.T) {
 		f := newFixture(t)
 		in := samples(labelSet(0), 0, "1=1 inf=1")
 		in.Samples = append(in.Samples, samples(labelSet(1), 0, "1=200 inf=200").Samples...)
-		f.commit(f.Add(in, map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {Replica: replica}}, f.now))
+		f.commit(f.Add(in, withCheckpoint(stream.Layout{Replica: replica}), f.now))
 		if b := f.Due(noon.Add(quietPeriod)); len(b.Points) != 2 || b.Points[1].Appeared != want {
 			t.Errorf("with a checkpoint of replica %d: Due = %+v, want the second point to have appeared at %d", replica, b.Points, want)
 		}
@@ -301,7 +309,7 @@ func TestAssembler_ReleasesProvisionalBaselineImmediately(t *testing.T) {
 		set, scrape int
 		text, want  string
 	}{{0, 0, "1=1", ""}, {0, 0, "inf=2", "[1 1]"}, {0, 0, "inf=2", ""}, {0, 0, "2=2", "[1 1 0]"}, {0, 1, "inf=2", ""}, {1, 1, "inf=2", ""}} {
-		b, got := f.Add(samples(labelSet(c.set), c.scrape, c.text), nil, f.now), ""
+		b, got := f.Add(samples(labelSet(c.set), c.scrape, c.text), Stored{}, f.now), ""
 		for _, p := range b.Points {
 			got += fmt.Sprint(p.Explicit.Counts)
 			if !p.Provisional {
@@ -318,11 +326,11 @@ func TestAssembler_ReleasesProvisionalBaselineImmediately(t *testing.T) {
 func TestAssembler_HoldsANewHistogramWhileItsTargetIsStalled(t *testing.T) {
 	f := settledFixture(t)
 	f.send(1, "1=0 inf=0 sum=0", "")
-	f.Add(samples(labelSet(1), 1, "1=1 inf=1"), nil, f.now)
+	f.Add(samples(labelSet(1), 1, "1=1 inf=1"), Stored{}, f.now)
 	f.wait(time.Minute, "")
 	f.send(1, "2=0", "1:[1 2][0 0 0]0")
 	f.wait(time.Second, "")
-	f.Add(samples(labelSet(1), 1, "2=1"), nil, f.now)
+	f.Add(samples(labelSet(1), 1, "2=1"), Stored{}, f.now)
 	f.wait(quietPeriod, "1:[1 2][1 0 0]")
 }
 
@@ -330,7 +338,7 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 	f := settledFixture(t)
 	f.MaxBytes = 64 << 10
 	add := func(set int, text string) (isRefused bool) {
-		b := f.Add(samples(labelSet(set), 1, text), nil, f.now)
+		b := f.Add(samples(labelSet(set), 1, text), Stored{}, f.now)
 		f.commit(b)
 		if b.SizeBytes > f.MaxBytes+1<<10 {
 			t.Fatalf("%d bytes, want about %d at most", b.SizeBytes, f.MaxBytes)
@@ -338,7 +346,9 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 		return b.HasBacklog
 	}
 	for set := range 2*maxCachedSums + 1 {
-		add(1+set, "sum=1 count=1")
+		summary := labelSet(1 + set)
+		summary.Stream.Group++
+		f.commit(f.Add(samples(summary, 1, "sum=1 count=1"), Stored{}, f.now))
 	}
 	if n := len(f.orphanSums.newerGeneration) + len(f.orphanSums.olderGeneration); n > 2*maxCachedSums {
 		t.Errorf("%d orphans, want at most %d", n, 2*maxCachedSums)
@@ -365,7 +375,7 @@ func TestAssembler_BoundsItsMemory(t *testing.T) {
 func TestAssembler_StuckHistogramCausesNoRetry(t *testing.T) {
 	f := newFixture(t)
 	for k := range 3 * maxPendingScrapes {
-		b := f.Add(samples(labelSet(0), k, "1=1"), nil, f.now)
+		b := f.Add(samples(labelSet(0), k, "1=1"), Stored{}, f.now)
 		f.commit(b)
 		if b.HasBacklog {
 			t.Fatalf("Add(scrape %d without a total) asks for a retry", k)
@@ -384,7 +394,7 @@ func TestAssembler_BoundsOneHistogram(t *testing.T) {
 		in.Samples = append(in.Samples, Sample{Series: labelSet(1), At: scrapeTime(1 + k)})
 	}
 	in.Samples = append(in.Samples, Sample{Series: labelSet(0), At: scrapeTime(0), Edge: math.Inf(1)})
-	b := f.Add(in, nil, noon)
+	b := f.Add(in, Stored{}, noon)
 	if !b.HasBacklog {
 		t.Errorf("Add of %d scrapes reports no backlog", 2*maxPendingScrapes+1)
 	}
@@ -409,7 +419,7 @@ func TestAssembler_EstimatesItsMemory(t *testing.T) {
 		for set := range n {
 			s := labelSet(set)
 			s.Stream.Group, s.Labels = uint32(set%groups), HashLabels(fmt.Append(nil, set))
-			a.Add(samples(s, 0, "1=0 2=0 3=0 4=0 5=0 6=0 7=0 8=0 9=0 10=0 11=0 inf=0 sum=0"), nil, noon)
+			a.Add(samples(s, 0, "1=0 2=0 3=0 4=0 5=0 6=0 7=0 8=0 9=0 10=0 11=0 inf=0 sum=0"), Stored{}, noon)
 		}
 		if got := heap() - before; got > a.sizeBytes*11/10 || got < a.sizeBytes*2/3 {
 			t.Errorf("%d groups: a histogram takes %d bytes, and is estimated at %d", groups, got/n, a.sizeBytes/n)
@@ -473,7 +483,7 @@ func TestAssembler_TellsRetriesFromLateScrapes(t *testing.T) {
 	f.wantOutcomes(map[string]uint64{"late": 2})
 
 	f = newFixture(t) // a new leader, which receives a retry after a newer scrape
-	f.stored = map[stream.Key]stream.Layout{labelSet(0).Stream.Key: {IngestedSince: scrapeTime(0)}}
+	f.stored = withCheckpoint(stream.Layout{IngestedSince: scrapeTime(0)})
 	f.send(5, "inf=5", "")
 	f.wait(quietPeriod, "5:[][5]")
 	f.send(4, "inf=4", "")
@@ -509,7 +519,7 @@ func TestAssembler_Drains(t *testing.T) {
 	f := settledFixture(t)
 	wantRefusal := func(k int, text string) {
 		t.Helper()
-		if b := f.Add(samples(labelSet(0), k, text), nil, f.now); !b.HasBacklog || len(b.Points) > 0 {
+		if b := f.Add(samples(labelSet(0), k, text), Stored{}, f.now); !b.HasBacklog || len(b.Points) > 0 {
 			t.Errorf("Add(scrape %d: %s) = %+v, want a refusal", k, text, b)
 		}
 	}
@@ -535,26 +545,24 @@ func TestAssembler_Drains(t *testing.T) {
 }
 
 func TestAssembler_ForgetsLabelsWithTheirHistogram(t *testing.T) {
-	for name, forget := range map[string]func(*Assembler){
-		"reset": func(a *Assembler) { a.Reset() },
-		"idle":  func(a *Assembler) { a.Due(noon.Add(time.Hour)) },
-	} {
-		a, s := new(Assembler), labelSet(0)
-		for _, s.Labels = range []LabelsHash{{1}, {2}} {
-			a.Finish(a.Add(samples(s, 0, "1=0 inf=0"), nil, noon), false)
-		}
-		a.Finish(a.Due(noon.Add(quietPeriod)), false)
-		known := a.Lookup(LabelsHash{2})
-		if known == nil || len(a.index.histograms) != 1 {
-			t.Fatalf("index = %v, want only the last labels", a.index.histograms)
-		}
-		forget(a)
-		if len(a.index.histograms) != 0 || a.sizeBytes != 0 {
-			t.Errorf("%s: index = %v with %d bytes, want nothing", name, a.index.histograms, a.sizeBytes)
-		}
-		in := samples(known, 1, "1=1 inf=1") // a request that was decoded earlier
-		if keys, b := a.UnknownStreams(in), a.Add(in, nil, noon.Add(time.Hour)); len(keys) != 1 || len(b.Points) != 1 {
-			t.Errorf("%s: %d unknown streams and %d points, want one of each", name, len(keys), len(b.Points))
-		}
+	a, s := new(Assembler), labelSet(0)
+	for _, s.Labels = range []LabelsHash{{1}, {2}} {
+		a.Finish(a.Add(samples(s, 0, "1=0 inf=0"), Stored{}, noon), false)
+	}
+	a.Finish(a.Due(noon.Add(quietPeriod)), false)
+	known := a.Lookup(LabelsHash{2})
+	if known == nil || len(a.index.histograms) != 1 {
+		t.Fatalf("index = %v, want only the last labels", a.index.histograms)
+	}
+
+	a.Due(noon.Add(time.Hour))
+	if len(a.index.histograms) != 0 || a.sizeBytes != 0 {
+		t.Errorf("index = %v with %d bytes, want nothing", a.index.histograms, a.sizeBytes)
+	}
+
+	in := samples(known, 1, "1=1 inf=1") // a request that was decoded earlier
+	unknown, _ := a.findUnknownSeries(in)
+	if b := a.Add(in, Stored{}, noon.Add(time.Hour)); len(unknown) != 1 || len(b.Points) != 1 {
+		t.Errorf("%d unknown streams and %d points, want one of each", len(unknown), len(b.Points))
 	}
 }

@@ -56,7 +56,7 @@ var (
 // histogram is the assembly state of one Series. Its int64 times are sample timestamps in Unix
 // nanoseconds.
 type histogram struct {
-	Series                        // constant, because Assembler.Lookup shares it
+	Series                        // constant once Assembler.Lookup shares it
 	indexedLabels      LabelsHash // key in Assembler.index, or zero
 	sameNameHistograms *sameNameHistograms
 
@@ -72,6 +72,10 @@ type histogram struct {
 	// ingestedSince separates late scrapes from retries. It comes from the checkpoint, or is the
 	// time of the first resolved scrape.
 	ingestedSince int64
+	// storedPointAt is the time of the checkpoint's point when the histogram was loaded, or 0.
+	storedPointAt int64
+	// overdueUntil is the time of the newest scrape that Assembler.MarkOverdue has selected, or 0.
+	overdueUntil int64
 	// lastDisagreementAt is the time of the newest resolved scrape with two different samples of one
 	// series. lastConflictAt is the same, but leaves out the small differences of racing scrapers.
 	lastDisagreementAt, lastConflictAt int64
@@ -85,6 +89,11 @@ type histogram struct {
 	// expectsCount is true if the expected series with the edge +Inf is _count, because no sample of
 	// that bucket has arrived.
 	expectsCount bool
+
+	isRestored bool // all samples are from the pending list
+	mayBeOlder bool // see pending.History
+	isChanged  bool // the histogram is in Assembler.changedHistograms
+	logged     loggedHistogram
 
 	lastUsedAt instant
 	// lastAddCallNumber is the value of Assembler.numAddCalls when this histogram last received a
@@ -122,6 +131,7 @@ type scrape struct {
 	// stream's baseline, but never adds values.
 	isProvisionalBaseline bool
 
+	isLogged        bool    // unchanged since it was last logged
 	isConflicting   bool    // see stream.Point.Conflicting
 	hasDisagreement bool    // a series has delivered two different samples, of which the larger is kept
 	maxDifference   float64 // the largest such difference between counts
@@ -131,10 +141,11 @@ type scrapeSample struct {
 	le, value float64
 	isStale   bool
 	isCount   bool // the sample is from _count, and stands in for the +Inf bucket
+	isLogged  bool
 }
 
 // initExpectedEdges takes the bucket edges that scrapes should have from the stream's checkpoint.
-// These edges may be incomplete, because a checkpoint omits an edge between two empty buckets. The
+// These edges may be incomplete, because some checkpoints omit an edge between two empty buckets. The
 // first scrape therefore still waits quietPeriod for further buckets.
 func (h *histogram) initExpectedEdges(stored stream.Layout) {
 	h.hasCheckpoint, h.ingestedSince = true, stored.IngestedSince
@@ -186,8 +197,8 @@ func (h *histogram) addSample(s *Sample, b *Batch, now instant) bool {
 		h.pendingScrapes, h.scrapesBytes = slices.Insert(h.pendingScrapes, i, sc), h.scrapesBytes+sc.sizeBytes()
 	}
 	sc := h.pendingScrapes[i]
-	if v.le == infEdge {
-		sc.startedAt = max(sc.startedAt, s.Start)
+	if v.le == infEdge && s.Start > sc.startedAt {
+		sc.startedAt, sc.isLogged = s.Start, false
 	}
 	switch i, found := sc.findSample(v.le); {
 	// Reject the sample if the scrape is full. A scrape may hold twice maxEdges samples, because it
@@ -197,6 +208,7 @@ func (h *histogram) addSample(s *Sample, b *Batch, now instant) bool {
 	case !found:
 		h.scrapesBytes -= sc.sizeBytes()
 		sc.samples, sc.quietPeriodStartedAt = slices.Insert(sc.samples, i, v), now
+		sc.isLogged = false
 		h.scrapesBytes += sc.sizeBytes()
 	default:
 		if isRetry := sc.mergeSample(&sc.samples[i], v); isRetry && v.le == infEdge && !isSpareCount {
@@ -307,6 +319,9 @@ func (h *histogram) resolveOldestScrape(event Event, b *Batch) {
 	h.ingestedSince, h.lastResolvedScrapeAt = cmp.Or(h.ingestedSince, sc.scrapedAt), sc.scrapedAt
 	if !sc.isEndMarker() {
 		event = sc.validate(event)
+		if event == Incomplete && sc.scrapedAt <= h.storedPointAt {
+			event = Skipped // a sender has retried a part of a scrape that an earlier leader committed
+		}
 		b.Events[event]++
 	}
 	if event == Complete || event == Partial {
@@ -370,7 +385,7 @@ func (h *histogram) classifyOldestScrape(stalls stallTimeByTarget, now instant, 
 
 // isComplete reports whether sc has a sample of +Inf and of each expected edge.
 func (h *histogram) isComplete(sc *scrape) bool {
-	if sc.totalSample() == nil {
+	if sc.totalSample() == nil || h.isFirstScrapeWithoutBuckets(sc) {
 		return false
 	}
 	for i := range h.expectedSeries {
@@ -383,11 +398,17 @@ func (h *histogram) isComplete(sc *scrape) bool {
 	return true
 }
 
+// isFirstScrapeWithoutBuckets reports whether only _sum and _count have arrived of a histogram whose
+// buckets are not known.
+func (h *histogram) isFirstScrapeWithoutBuckets(sc *scrape) bool {
+	return !h.edgesLearnedFromScrape && !sc.isEndMarker() && !sc.hasBuckets()
+}
+
 // changesExpectedEdges reports whether sc may have a new set of buckets, so that the expected edges
 // cannot show whether it is complete. That applies to the first scrape, to a scrape with a new
 // edge, and to a scrape with stale markers for some edges.
 func (h *histogram) changesExpectedEdges(sc *scrape) bool {
-	if total := sc.totalSample(); total == nil || total.isStale {
+	if total := sc.totalSample(); total == nil || total.isStale || h.isFirstScrapeWithoutBuckets(sc) {
 		return false
 	}
 	if !h.edgesLearnedFromScrape {

@@ -30,7 +30,7 @@ type labelIndex struct {
 
 // Lookup returns the Series of the histogram whose last samples had the given Series.Labels, or nil.
 // A decoder thus resolves each identity once. The result must not be modified. It remains valid for
-// Add after the histogram has left memory.
+// Add after the histogram has left memory, but must not be passed to another Assembler.
 func (a *Assembler) Lookup(labels LabelsHash) *Series {
 	a.index.mu.RLock()
 	defer a.index.mu.RUnlock()
@@ -52,12 +52,6 @@ func (x *labelIndex) set(h *histogram, labels LabelsHash) {
 	if labels != (LabelsHash{}) {
 		x.histograms[labels] = h
 	}
-}
-
-func (x *labelIndex) reset() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.histograms = nil
 }
 
 // findHistogram returns the histogram of s, or nil if it is not in memory.

@@ -8,7 +8,7 @@ import (
 
 // Estimated sizes in bytes. TestAssembler_EstimatesItsMemory compares them with the heap.
 const (
-	histogramBytes    = 680 // one histogram, its map entries, and one sameNameHistograms struct
+	histogramBytes    = 800 // one histogram, its map entries, and one sameNameHistograms struct
 	scrapeBytes       = 88
 	bucketSeriesBytes = 40
 	sampleBytes       = 24
@@ -25,12 +25,12 @@ func (a *Assembler) maxBytes() int { return cmp.Or(a.MaxBytes, DefaultMaxBytes) 
 // admitsSample reports whether there is room for a sample of h, which is nil for a new histogram.
 // The shard that is furthest ahead is stopped first. The remaining memory lets the other shards
 // catch up with it, which completes the pending scrapes and frees their memory.
-func (a *Assembler) admitsSample(h *histogram, startsScrape, isLagging bool) bool {
+func (a *Assembler) admitsSample(h *histogram, at int64, startsScrape, isLagging bool) bool {
 	switch {
 	case a.isSealed:
 		return false
 	case !startsScrape:
-		return a.busyBytes < a.maxBytes()
+		return a.busyBytes < a.maxBytes() || h.hasRoomInScrape(at)
 	case h != nil && len(h.pendingScrapes) >= 2*maxPendingScrapes:
 		return false // this request ends by resolving the older half, so its retry makes progress
 	case isLagging:
@@ -39,12 +39,18 @@ func (a *Assembler) admitsSample(h *histogram, startsScrape, isLagging bool) boo
 	return a.busyBytes < a.maxBytes()/8*5 && a.numDrains == 0
 }
 
+// hasRoomInScrape reports whether the memory for a sample at the given time is already allocated.
+func (h *histogram) hasRoomInScrape(at int64) bool {
+	sc := h.scrapeAt(at)
+	return sc != nil && len(sc.samples) < cap(sc.samples)
+}
+
 // countLaggingSamples returns the length of the part of a request that other shards have overtaken.
 // All shards send in the order of scraping. So that part ends with the last sample of a scrape of
 // which the target has already delivered some samples.
 func (a *Assembler) countLaggingSamples(samples []Sample) int {
 	n := len(samples)
-	for n > 0 && samples[n-1].At > a.newestScrapeAtByTarget[samples[n-1].Series.targetID()] {
+	for n > 0 && samples[n-1].At > a.targetsByID[samples[n-1].Series.targetID()].newestScrapeAt {
 		n--
 	}
 	return n
@@ -122,8 +128,8 @@ func (h *histogram) unlink() {
 
 // removeHistogram removes an idle histogram.
 func (a *Assembler) removeHistogram(h *histogram) {
-	if a.newestScrapeAtByTarget[h.targetID()] <= h.lastResolvedScrapeAt {
-		delete(a.newestScrapeAtByTarget, h.targetID())
+	if a.targetsByID[h.targetID()].newestScrapeAt <= h.lastResolvedScrapeAt {
+		delete(a.targetsByID, h.targetID())
 	}
 	h.unlink()
 	a.index.set(h, LabelsHash{})
@@ -132,9 +138,9 @@ func (a *Assembler) removeHistogram(h *histogram) {
 	a.sizeBytes -= h.sizeBytes
 }
 
-// orphanSumCache holds _sum, _count and _gcount samples whose histogram is not in memory. Most of these
-// samples belong to summaries and counters, so the cache has its own limit and never displaces a
-// histogram.
+// orphanSumCache holds _sum, _count and _gcount samples whose name is not known to have buckets. Most
+// of these samples belong to summaries and counters, so the cache has its own limit, never displaces
+// a histogram, and is not in the pending list.
 //
 // The cache consists of two maps. When the newer map is full, the older map is dropped and an empty
 // one is started.

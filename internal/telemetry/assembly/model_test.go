@@ -17,6 +17,20 @@ type fakeCluster struct {
 	t           *testing.T
 	checkpoints map[stream.Key][]byte
 	counted     uint64
+	countedAt   map[streamAndTime]uint64 // recorded unless nil
+	list        [][]byte                 // the pending list
+}
+
+type streamAndTime struct {
+	key stream.Key
+	at  int64
+}
+
+func (c *fakeCluster) record(key stream.Key, at int64, values uint64) {
+	c.counted += values
+	if c.countedAt != nil && values > 0 {
+		c.countedAt[streamAndTime{key, at}] += values
+	}
 }
 
 func (c *fakeCluster) Read(keys []stream.Key) (values [][]byte, _ error) {
@@ -26,26 +40,27 @@ func (c *fakeCluster) Read(keys []stream.Key) (values [][]byte, _ error) {
 	return values, nil
 }
 
-func (c *fakeCluster) StreamGroup(uint64, uint32, int) (members []stream.Ref, _ int) {
-	for k := range c.checkpoints {
-		if !stream.IsSenderKey(k) {
-			members = append(members, stream.Ref{Key: k, Sender: 1})
+func (c *fakeCluster) StreamGroup(sender uint64, group uint32, limit int) (members []stream.Ref, _ int) {
+	for k, checkpoint := range c.checkpoints {
+		if h, _ := stream.Split(checkpoint); h.Sender == sender && h.Group == group {
+			members = append(members, stream.Ref{Key: k, Sender: sender})
 		}
 	}
-	return members, len(members)
+	slices.SortFunc(members, func(a, b stream.Ref) int { return slices.Compare(a.Key[:], b.Key[:]) })
+	return members[:min(limit, len(members))], len(members)
 }
 
 func (c *fakeCluster) StreamFamily(uint64, int) ([]stream.Ref, int) { return nil, 0 }
 func (c *fakeCluster) ForgottenMs() int64                           { return 0 }
 
-func (c *fakeCluster) layouts(keys []stream.Key) map[stream.Key]stream.Layout {
-	layouts := make(map[stream.Key]stream.Layout)
-	for _, k := range keys {
-		if checkpoint := c.checkpoints[k]; checkpoint != nil {
-			layouts[k] = stream.LayoutOf(checkpoint)
-		}
+func (c *fakeCluster) Has(key stream.Key) bool { return c.checkpoints[key] != nil }
+
+func (c *fakeCluster) add(a *Assembler, in Input, now time.Time) *Batch {
+	stored, err := a.ReadStored(in, c)
+	if err != nil {
+		c.t.Fatal(err)
 	}
-	return layouts
+	return a.Add(in, stored, now)
 }
 
 func (c *fakeCluster) commit(b *Batch, now time.Time) {
@@ -61,10 +76,10 @@ func (c *fakeCluster) commit(b *Batch, now time.Time) {
 		}
 		st.Accept(r)
 		if r.NewValues != nil {
-			c.counted += r.NewValues.Count()
+			c.record(p.Stream.Key, p.At, r.NewValues.Count())
 		}
 		if r.Confirmed != nil {
-			c.counted += r.Confirmed.Values.Count()
+			c.record(p.Stream.Key, r.Confirmed.At, r.Confirmed.Values.Count())
 		}
 		change, err := st.Change()
 		if err != nil {
@@ -100,7 +115,7 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 	for seed := range uint64(16) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := &fakeCluster{t: t, checkpoints: make(map[stream.Key][]byte)}
-		var a Assembler
+		a := new(Assembler)
 		var shards [2][4]shard
 		var counts [sets][6]float64
 		var observed uint64
@@ -141,7 +156,7 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 						continue
 					}
 					in := Input{Samples: slices.Clone(q.queue)}
-					commit(a.Add(in, c.layouts(a.UnknownStreams(in)), now))
+					commit(c.add(a, in, now))
 					// otherwise the response is lost, and the shard resends its queue
 					if !faults || random.IntN(5) > 0 {
 						q.queue = nil
@@ -155,7 +170,7 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 			commit(a.Due(now))
 			// a leader change, also during the first scrapes
 			if faults && random.IntN(150) == 0 || second == int(seed) {
-				a.Reset()
+				a = new(Assembler)
 			}
 		}
 		if c.counted != observed {
@@ -205,7 +220,7 @@ func TestAssembler_BackpressureKeepsEveryScrape(t *testing.T) {
 				}
 				q := &queues[random.IntN(c.shards)]
 				request := (*q)[:min(len(*q), samplesPerRequest)]
-				b := f.Add(Input{Samples: request}, nil, f.now)
+				b := f.Add(Input{Samples: request}, Stored{}, f.now)
 				commit(b)
 				if b.HasBacklog {
 					refusals++
@@ -232,7 +247,7 @@ func TestAssembler_NeverCountsAMixture(t *testing.T) {
 	for seed := range uint64(50) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := &fakeCluster{t: t, checkpoints: make(map[stream.Key][]byte)}
-		var a Assembler
+		a := new(Assembler)
 		for k := range scrapes {
 			now := time.Unix(0, scrapeTime(k))
 			commit := func(b *Batch) {
@@ -246,9 +261,9 @@ func TestAssembler_NeverCountsAMixture(t *testing.T) {
 			all := samples(labelSet(0), k, text).Samples
 			for _, i := range random.Perm(len(all)) {
 				in := Input{Samples: all[i : i+1]}
-				commit(a.Add(in, c.layouts(a.UnknownStreams(in)), now))
+				commit(c.add(a, in, now))
 				if k > 0 && k < conflicting && random.IntN(40) == 0 {
-					a.Reset()
+					a = new(Assembler)
 				}
 			}
 			commit(a.Due(now.Add(quietPeriod)))

@@ -33,8 +33,6 @@ var (
 	reasonInvalid = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Loss, Code: "invalid_counts",
 		Remedy: "the bucket counts are fractional, negative or not cumulative; a later valid scrape brings the values. " +
 			"If this recurs, fix the exporter"}
-	reasonLeaderChange = outcome.Reason{Kind: outcome.Ignored, Effect: outcome.Suspect, Code: "leader_change",
-		Remedy: "the leader was deposed before it stored the scrape; the next scrape brings the values, unless the process has ended"}
 )
 
 func (h *histogram) describe(at int64) outcome.Point {
@@ -66,11 +64,12 @@ func (sc *scrape) mergeSample(old *scrapeSample, v scrapeSample) (isRetry bool) 
 	// The +Inf bucket replaces _count, and a real sample replaces a stale marker. The latter two
 	// arrive together when le="1" is renamed to le="1.0".
 	case old.isCount && !v.isCount, old.isStale:
-		*old = v
+		*old, sc.isLogged = v, false
 	case v.isStale:
 	case v.differsFrom(old.value):
 		sc.hasDisagreement, sc.maxDifference = true, max(sc.maxDifference, v.countDifference(old.value))
 		old.value = max(old.value, v.value)
+		old.isLogged, sc.isLogged = false, false
 	default:
 		return true
 	}

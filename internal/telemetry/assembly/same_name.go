@@ -2,7 +2,6 @@ package assembly
 
 import (
 	"cmp"
-	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
@@ -34,6 +33,13 @@ type sameNameHistograms struct {
 	// hadCheckpointBeforeLoad is true if one of the histograms already had a checkpoint from the
 	// same Prometheus replica when it was loaded into memory.
 	hadCheckpointBeforeLoad bool
+
+	// hasLoggedNewcomer is true if the pending list may hold the first point of one of the histograms.
+	hasLoggedNewcomer bool
+	// restoredSampleTimes holds the newest samples that earlier leaders have received, while a
+	// newcomer waits. They were last logged in the base restoredTimesBaseNumber.
+	restoredSampleTimes     map[stream.Key]int64
+	restoredTimesBaseNumber uint64
 }
 
 type targetAndMetricName struct {
@@ -46,17 +52,21 @@ func (s *Series) targetAndMetricName() targetAndMetricName {
 }
 
 // addToSameNameSet adds h to the set of histograms with its target, metric name and Prometheus
-// replica. The argument inherited must be true if h already has a checkpoint from the same replica.
-// A checkpoint from another replica does not qualify, because that replica's first scrape may still
-// be arriving.
-func (a *Assembler) addToSameNameSet(h *histogram, inherited bool) {
+// replica. A checkpoint from another replica is not inherited, because that replica's first scrape
+// may still be arriving.
+func (a *Assembler) addToSameNameSet(h *histogram, stored storedStream) {
 	g := a.sameNameHistogramsByID[h.targetAndMetricName()]
+
+	// A set in memory may have written the sibling's checkpoint itself, and then knows its first scrape.
+	isInherited := stored.siblingReplica == h.Replica && (stored.hasCheckpoint || g == nil)
 	if g == nil {
 		g = &sameNameHistograms{histograms: make(map[*histogram]struct{}), firstSampleAt: h.firstSampleAt}
 		a.sameNameHistogramsByID[h.targetAndMetricName()] = g
 	}
+
 	h.sameNameHistograms, g.histograms[h] = g, struct{}{}
-	g.hasCheckpoint, g.hadCheckpointBeforeLoad = g.hasCheckpoint || h.hasCheckpoint, g.hadCheckpointBeforeLoad || inherited
+	g.hasCheckpoint = g.hasCheckpoint || h.hasCheckpoint || isInherited
+	g.hadCheckpointBeforeLoad = g.hadCheckpointBeforeLoad || isInherited
 }
 
 func (a *Assembler) removeFromSameNameSet(h *histogram) {
@@ -70,39 +80,60 @@ func (a *Assembler) removeFromSameNameSet(h *histogram) {
 // target, for stream.Point.Appeared. Normally that is the time of its first sample. If samples may
 // have been missed, the result is earlier by maxUnseenAge.
 //
-// A leader change alone is no reason to suspect missed samples. The previous leader wrote a
-// checkpoint for every histogram in the target's first scrape of the metric name. So if those
-// checkpoints exist and h has none, h appeared later.
+// A leader change alone is no reason to suspect missed samples. Every histogram in the target's first
+// scrape of the metric name has a checkpoint, or is in the pending list. So if such checkpoints exist
+// and h has neither, h appeared later.
 func (h *histogram) earliestCreationTime() int64 {
-	if g := h.sameNameHistograms; !g.hadCheckpointBeforeLoad && h.firstSampleAt <= max(g.firstSampleAt, g.lastLateBucketSampleAt) {
+	g := h.sameNameHistograms
+	if h.mayHaveMissedEarlierScrape() || !g.hadCheckpointBeforeLoad && h.firstSampleAt <= g.firstSampleAt {
 		return max(1, h.firstSampleAt-int64(maxUnseenAge))
 	}
 	return h.firstSampleAt
 }
 
-// queueProvisionalBaseline protects a baseline from being lost in a leader change. The baseline is
-// the target's first scrape of a metric name, and no later scrape can replace it. So while that
-// scrape is still arriving, a copy is queued for commit whenever it has gained samples.
-func (h *histogram) queueProvisionalBaseline() {
-	if h.hasCheckpoint || h.edgesLearnedFromScrape || h.firstSampleAt != h.sameNameHistograms.firstSampleAt || len(h.pendingScrapes) == 0 {
-		return
-	}
-	sc := h.pendingScrapes[0]
-	if len(sc.samples) == sc.numBaselineSamples || sc.validate(Partial) != Partial {
-		return
-	}
-	sc.numBaselineSamples = len(sc.samples)
-	baseline := *sc
-	baseline.samples, baseline.isProvisionalBaseline, baseline.isConflicting = slices.Clone(sc.samples), true, sc.mixesSeries()
-	h.queueForCommit(&baseline)
+// mayHaveMissedEarlierScrape reports whether h appeared together with buckets that the first scrape
+// of its metric name lacked.
+func (h *histogram) mayHaveMissedEarlierScrape() bool {
+	g := h.sameNameHistograms
+	return h.mayBeOlder || !g.hadCheckpointBeforeLoad && h.firstSampleAt <= g.lastLateBucketSampleAt
 }
 
-// mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram with
-// the same target and metric name. Package stream can recognise h as a new label set only after
-// such a histogram has a checkpoint.
-func (h *histogram) mustWaitForOlderHistogram(now instant) bool {
-	return !h.sameNameHistograms.hasCheckpoint && h.firstSampleAt > h.sameNameHistograms.firstSampleAt &&
-		now-h.readyScrapes[0].firstArrivalAt < partialScrapeTimeout
+// target holds the times of the scrapes of one target and Prometheus replica.
+type target struct {
+	firstScrapeAt, newestScrapeAt int64
+	hasCheckpoint                 bool // at least one of its histograms has a checkpoint
+}
+
+// recordScrape is called for the first sample of each scrape of h.
+func (a *Assembler) recordScrape(h *histogram, at int64) {
+	t := a.targetsByID[h.targetID()]
+	t.firstScrapeAt = min(at, cmp.Or(t.firstScrapeAt, at))
+	t.newestScrapeAt = max(at, t.newestScrapeAt)
+	t.hasCheckpoint = t.hasCheckpoint || h.sameNameHistograms.hasCheckpoint
+	a.targetsByID[h.targetID()] = t
+}
+
+// recordCheckpoint is called after a commit of h.
+func (a *Assembler) recordCheckpoint(h *histogram, isProvisional bool) {
+	if h.hasCheckpoint {
+		return
+	}
+	h.hasCheckpoint = !isProvisional
+	h.sameNameHistograms.hasCheckpoint = true
+	a.recordScrape(h, h.readyScrapes[0].scrapedAt)
+}
+
+// mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram of its
+// metric name or its target. Package stream can recognise h as a new label set, or its name as new,
+// only after such a histogram has a checkpoint.
+func (a *Assembler) mustWaitForOlderHistogram(h *histogram, now instant) bool {
+	g := h.sameNameHistograms
+	if g.hasCheckpoint || a.isSealed || h.hasOverdueScrape() || now-h.readyScrapes[0].firstArrivalAt >= partialScrapeTimeout {
+		return false
+	}
+
+	t := a.targetsByID[h.targetID()]
+	return h.firstSampleAt > g.firstSampleAt || a.isLogging && !t.hasCheckpoint && h.firstSampleAt > t.firstScrapeAt
 }
 
 // stallTimeByTarget maps each target to the time of its oldest scrape that lacks expected samples.
@@ -128,6 +159,9 @@ func (a *Assembler) findStalledTargets() stallTimeByTarget {
 // showsLaggingShard reports whether sc lacks a sample that is known to exist. If one histogram of a
 // metric name has a +Inf bucket, a new one should have one too.
 func (h *histogram) showsLaggingShard(sc *scrape) bool {
+	if h.isFirstScrapeWithoutBuckets(sc) {
+		return false // it may be of a summary
+	}
 	if !h.changesExpectedEdges(sc) {
 		return !h.isComplete(sc)
 	}
@@ -151,6 +185,9 @@ func (b *Batch) addLastSampleTimes(g *sameNameHistograms) {
 		b.hasSampleTimes, b.LastSampleAt = make(map[*sameNameHistograms]bool), make(map[stream.Key]int64)
 	}
 	b.hasSampleTimes[g] = true
+	for key, at := range g.restoredSampleTimes {
+		b.LastSampleAt[key] = max(b.LastSampleAt[key], at)
+	}
 	for h := range g.histograms {
 		b.LastSampleAt[h.Stream.Key] = max(b.LastSampleAt[h.Stream.Key], h.newestSampleAt)
 	}

@@ -63,8 +63,12 @@ func newTestFleet(tb testing.TB, protocol string, pods, scrapes int) *testFleet 
 		f.post(f.scrape())
 		// Commit the first scrape of a classic histogram now, instead of letting it wait for
 		// further buckets.
-		due := f.rc.assembler.Due(time.Now().Add(time.Minute))
-		if err := f.rc.commitAssembledHistograms(tb.Context(), "", nil, due, &remoteWriteReport{Report: new(remotewrite.Report)}); err != nil {
+		session, err := f.rc.leadingSession(tb.Context())
+		if err != nil {
+			tb.Fatal(err)
+		}
+		due := session.Due(time.Now().Add(time.Minute))
+		if err := f.rc.commitAssembledHistograms(tb.Context(), session, "", nil, due, &remoteWriteReport{Report: new(remotewrite.Report)}); err != nil {
 			tb.Fatal(err)
 		}
 	}

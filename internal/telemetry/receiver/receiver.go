@@ -46,7 +46,7 @@ type Receiver struct {
 	layouts     layoutCache
 	monitor     stream.Monitor
 	heldPoints  heldPoints
-	assembler   assembly.Assembler // rebuilds classic histograms from their series; used only on the leader
+	pending     pendingList
 	seriesTable remotewrite.SeriesTable
 
 	retiredUnder atomic.Pointer[forward.Leader] // the leadership in which retireSeries has last returned
@@ -64,16 +64,17 @@ func New(core *ingest.Ingester, cfg Config) *Receiver {
 		Config:          cfg,
 		core:            core,
 		protocolsByName: make(map[string]Protocol),
-		assembler:       assembly.Assembler{MaxBytes: cfg.AssemblyBytes},
+		pending:         pendingList{sessionLock: make(chan struct{}, 1), syncs: make(chan pendingSync)},
 		seriesTable:     remotewrite.SeriesTable{MaxBytes: cmp.Or(cfg.AssemblyBytes, assembly.DefaultMaxBytes) / seriesTableDivisor},
 		evictionLock:    make(chan struct{}, 1),
 	}
 	if rc.RecordOutcomes == nil {
 		rc.RecordOutcomes = func(*outcome.Tally) {}
 	}
-	cfg.Node.BeforeStepDown(rc.Drain)
 	var ctx context.Context
 	ctx, rc.stopBackground = context.WithCancel(context.Background())
+	rc.pending.closed = ctx.Done()
+	rc.backgroundTasks.Go(func() { rc.runPendingWriter(ctx) })
 	rc.backgroundTasks.Go(func() { rc.runStreamExpiryLoop(ctx) })
 	rc.backgroundTasks.Go(func() { rc.runAssemblyLoop(ctx) })
 	rc.backgroundTasks.Go(func() { rc.runRecheckLoop(ctx) })
@@ -81,6 +82,7 @@ func New(core *ingest.Ingester, cfg Config) *Receiver {
 	if rc.hasImportRules() {
 		rc.backgroundTasks.Go(func() { rc.runRetirementLoop(ctx) })
 	}
+	cfg.Node.BeforeStepDown(rc.Drain)
 	return rc
 }
 

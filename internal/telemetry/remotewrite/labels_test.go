@@ -37,7 +37,7 @@ func TestDecode_KnownIdentitiesEqualDerivedOnes(t *testing.T) {
 		if g == a.Lookup(w.Labels) {
 			numKnown++
 		}
-		a.Add(in, nil, noon)
+		a.Add(in, assembly.Stored{}, noon)
 	}
 	if numKnown < 1000 {
 		t.Errorf("%d identities came from the assembler, want at least 1000", numKnown)
@@ -48,7 +48,7 @@ func TestDecode_WarnsOfACollisionWithAKnownHistogram(t *testing.T) {
 	var log bytes.Buffer
 	o := Options{Assembler: new(assembly.Assembler), Collisions: intake.NewCollisions(10, slog.New(slog.NewTextHandler(&log, nil)))}
 	for _, name := range []string{"a_b_bucket", "a.b_bucket", "a_b_bucket"} {
-		o.Assembler.Add(decodeBoth(t, o, floatSeries(name, 1, "le", "1")).Classic, nil, noon)
+		o.Assembler.Add(decodeBoth(t, o, floatSeries(name, 1, "le", "1")).Classic, assembly.Stored{}, noon)
 	}
 	if !strings.Contains(log.String(), "counted as one metric") {
 		t.Errorf("log = %q, want a warning", &log)
