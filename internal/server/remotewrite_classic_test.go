@@ -13,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -122,13 +123,14 @@ func TestRemoteWrite_Version2(t *testing.T) {
 }
 
 // The final scrape of a process is still pending when the leader steps down, and one shard delivers
-// its part only a second later.
-func TestRemoteWrite_CommitsPendingScrapesBeforeSteppingDown(t *testing.T) {
+// its part only a second later. A cluster that holds the upgrade has no pending list, and must drain.
+func TestRemoteWrite_KeepsPendingScrapesWhenSteppingDown(t *testing.T) {
 	t.Parallel()
-	for _, how := range []string{"transfer", "remove", "shutdown"} {
+	for _, how := range []string{"transfer", "remove", "shutdown", "held transfer", "held remove", "held shutdown"} {
 		t.Run(how, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c, p := startCluster(t, 3), startDualProcess(t)
+				how, isHeld := strings.CutPrefix(how, "held ")
+				c, p := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{HoldUpgrade: isHeld}}), startDualProcess(t)
 				leader, follower := c.Server(c.Leader()), c.Addr(c.Follower())
 				send := func(series [][]byte) {
 					if status, response := remoteWrite(t, follower, writetest.Compressed(series...)); status != http.StatusNoContent {
@@ -149,7 +151,7 @@ func TestRemoteWrite_CommitsPendingScrapesBeforeSteppingDown(t *testing.T) {
 				case "shutdown":
 					err = leader.Shutdown(t.Context())
 				}
-				time.Sleep(5 * time.Second)
+				time.Sleep(15 * time.Second)
 				if err != nil {
 					t.Fatal(err)
 				}

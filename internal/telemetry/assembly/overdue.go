@@ -1,13 +1,17 @@
 package assembly
 
-import "time"
+import (
+	"time"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
 
 // A delete must cover the waiting scrapes. Dropping them would not do, because the next scrape
 // would bring their values again. So they are committed early, and then deleted with the rest.
 
-// MarkOverdue ends the wait of the scrapes in (after, until] whose series match, and of the older
-// scrapes of those series. Due and TakeOverdue then release them.
-func (a *Assembler) MarkOverdue(matches func(*Series) bool, after, until int64) {
+// MarkOverdue ends the wait of the scrapes whose series match and whose values belong to the span,
+// and of the older scrapes of those series. Due and TakeOverdue then release them.
+func (a *Assembler) MarkOverdue(matches func(*Series) bool, span window.Span) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
@@ -16,7 +20,8 @@ func (a *Assembler) MarkOverdue(matches func(*Series) bool, after, until int64) 
 			continue
 		}
 		for sc := range h.waitingScrapes {
-			if after < sc.scrapedAt && sc.scrapedAt <= until {
+			// Values are stored at the last instant before their scrape.
+			if span.Contains((sc.scrapedAt - 1) / int64(time.Second)) {
 				h.overdueUntil = max(h.overdueUntil, sc.scrapedAt)
 			}
 		}

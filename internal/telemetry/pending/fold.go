@@ -94,7 +94,8 @@ func (h *Histogram) applyItem(kind itemKind, r *reader) {
 			h.History = history
 		}
 	case scrapeItem:
-		if sc := r.readScrape(); r.Err == nil {
+		sc := r.readScrape()
+		if r.Err == nil {
 			h.mergeScrape(sc)
 		}
 	case trimItem:
@@ -104,7 +105,8 @@ func (h *Histogram) applyItem(kind itemKind, r *reader) {
 		h.Scrapes = nil
 	case siblingItem:
 		key := r.readKey()
-		if at := r.readTime(); r.Err == nil {
+		at := r.readTime()
+		if r.Err == nil {
 			h.Siblings[key] = at
 		}
 	default:
