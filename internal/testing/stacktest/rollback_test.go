@@ -21,13 +21,14 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 var previousFlag = flag.String("dmt.previous", os.Getenv("DMT_TEST_PREVIOUS"), "in TestRollback: absolute path of the binary of the previous release")
 
-// Three members of the previous release are upgraded and rolled back one at a time, under writes
-// and without --hold-upgrade. Each release then restores a backup of the other.
+// Three members of the previous release are upgraded with --hold-upgrade and rolled back, one at a time and under
+// writes. Each release restores a backup of the other. A last upgrade without the flag enables the new format.
 func TestRollback_KeepsEveryValue(t *testing.T) {
 	previous, current := *previousFlag, "dmt"
 	if previous == "" {
@@ -48,7 +49,7 @@ func TestRollback_KeepsEveryValue(t *testing.T) {
 		scraped: promclient.NewHistogram(promclient.HistogramOpts{Name: "scraped", Buckets: promclient.DefBuckets, NativeHistogramBucketFactor: 1.1}),
 	}
 	r.waitForLeader(1)
-	r.replaceMembers(previous, current)
+	r.replaceMembers(previous, current, holdFlag)
 
 	leader, _ := r.waitForLeader(1)
 	if out, err := history.importCommand(source.process, leader).CombinedOutput(); err != nil {
@@ -64,8 +65,22 @@ func TestRollback_KeepsEveryValue(t *testing.T) {
 	for _, m := range r.members {
 		m.stop()
 		r.run(previous, "verify", "--dir", filepath.Join(m.dir, "dmt-data"))
+		m.start()
+		m.callUntilOK(http.MethodGet, "/readyz", "")
+	}
+
+	r.replaceMembers(previous, current)
+	for _, m := range r.members {
+		m.stop()
+		path := filepath.Join(m.dir, "dmt-data", "group-0", "state.db")
+		if state, err := storage.VerifyFile(path); err != nil || state.Cluster.Format != storage.LatestClusterFormat() {
+			t.Errorf("%s has the format %d, %v, want the latest", m.name, state.Cluster.Format, err)
+		}
 	}
 }
+
+// holdFlag keeps the way back open.
+const holdFlag = "--hold-upgrade"
 
 // readVersion returns the name and release of a binary, without its Go version and platform.
 func readVersion(t *testing.T, binary string) string {
@@ -86,9 +101,9 @@ type rollback struct {
 	scraped promclient.Histogram
 }
 
-// replaceMembers moves all members from one binary to another. At each mix of releases, both
+// replaceMembers moves all members from one binary to another, which gets the flags. At each mix of releases, both
 // lead once.
-func (r *rollback) replaceMembers(from, to string) {
+func (r *rollback) replaceMembers(from, to string, flags ...string) {
 	stopWriters := r.startWriters()
 	defer stopWriters()
 
@@ -104,6 +119,7 @@ func (r *rollback) replaceMembers(from, to string) {
 		spool := r.fillSpool(from, m.addr)
 
 		m.args[0] = to
+		m.args = append(slices.DeleteFunc(m.args, func(arg string) bool { return arg == holdFlag }), flags...)
 		m.start()
 		m.callUntilOK(http.MethodGet, "/readyz", "")
 		r.run(to, "agent", "--metric", "spooled", "--spool", spool, "--addr", m.addr)
@@ -231,6 +247,9 @@ func (r *rollback) checkRestore(running, other string) {
 	addrs := freeAddrs(r.t, 2)
 	serve := func(name, binary, addr string, flags ...string) *process {
 		args := []string{binary, "serve", "--addr", addr, "--min-free-disk", "0", "--max-round-trip", "250ms"}
+		if binary != *previousFlag {
+			args = append(args, holdFlag)
+		}
 		p := startProcess(r.t, name, addr, slices.Concat(args, flags)...)
 		p.callUntilOK(http.MethodGet, "/readyz", "")
 		return p
