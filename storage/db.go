@@ -50,6 +50,7 @@ type DB struct {
 	readOnly             bool          // true if the DB was opened by OpenReadOnly
 	migratedCopyPath     string        // temporary migrated copy of the file, which Close removes
 	maintenanceRowsPerTx int           // rows per maintenance transaction; tests lower it
+	maxErasedNames       int           // metrics per entry of KindErase, and nodes; tests lower it
 	queryBatching        queryBatching // batch sizes of queries; tests lower them
 	queryLimits          queryLimits
 	dayMergePolicy       dayMergePolicy
@@ -73,6 +74,8 @@ type DB struct {
 	openViews       readerSet[*view]
 	snapshotReaders readerSet[*snapshotReader]
 	exportReaders   readerSet[*exportReader]
+
+	sweepLock chan struct{} // semaphore of size 1, held by EraseUnusedNames; it comes before writeLock
 
 	writeLock chan struct{} // semaphore of size 1, held to flush, replace or close the file
 	flusher   *flusher      // guarded by writeLock

@@ -20,6 +20,10 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 		return nil, err
 	}
 
+	if db.erasesNamesNow(e) {
+		return db.applyErase(e)
+	}
+
 	needs, err := db.lockWithNeedsOf(e)
 	if err != nil {
 		return nil, fmt.Errorf("storage: entry %d: %w", e.Index, err)

@@ -22,7 +22,11 @@ func (db *DB) Flush(ctx context.Context) error {
 		return err
 	}
 	defer db.unlockWriter()
+	return db.flushAndMaintain(func() bool { return !db.isClosing() && !db.isHeadFillingUp() })
+}
 
+// flushAndMaintain is Flush with writeLock held. It asks mayMaintain before each further transaction.
+func (db *DB) flushAndMaintain(mayMaintain func() bool) error {
 	changedSets, err := db.planTotals()
 	if err != nil {
 		return db.fail(err)
@@ -45,7 +49,7 @@ func (db *DB) Flush(ctx context.Context) error {
 	db.reportPlannedRemovals(h)
 
 	index := h.stateAtFreeze.index // the head's memory can be freed during maintenance
-	for db.flusher.canMaintain() && !db.isClosing() && !db.isHeadFillingUp() {
+	for db.flusher.canMaintain() && mayMaintain() {
 		db.beginMaintenance()
 		step, err := db.flusher.maintain(db.file, db.maintenanceRowsPerTx)
 		if err != nil {

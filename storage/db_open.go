@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
@@ -155,7 +156,8 @@ func newDBWithoutFile(path string, o Options, open boltfile.OpenFunc) *DB {
 		hasUntimedConsumers: o.UntimedConsumers,
 		queryBatching:       defaultQueryBatching, queryLimits: defaultQueryLimits, dayMergePolicy: defaultDayMergePolicy,
 		subtractionPolicy: defaultSubtractionPolicy,
-		writeLock:         make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
+		maxErasedNames:    erasure.MaxNames, sweepLock: make(chan struct{}, 1),
+		writeLock: make(chan struct{}, 1), flushRequests: make(chan struct{}, 1),
 		stopSignal: stopSignal{stopped: make(chan struct{})}, stopFlushLoop: make(chan struct{}),
 	}
 	db.shares = shareIndex{&db.mu, &db.stateMachine}

@@ -123,16 +123,20 @@ func (v *verifier) checkArchivedMetrics() error {
 	}
 
 	var indexes archive.IndexCheck
-	var resident rows.NodeSet
+	var unindexed rows.NodeSet // the resident metrics and the placeholders
 	err := v.eachMetricRecord(func(n uint32, row *rows.MetricRow, archived *archive.Metric) error {
 		if archived == nil {
 			if n < rows.FirstTotal {
-				resident.Add(n)
+				unindexed.Add(n)
 			}
 			return nil
 		}
 
-		indexes.AddMetric(archive.Numbered{Number: n, Metric: archived})
+		if rows.IsPlaceholder(row.Name) {
+			unindexed.Add(n)
+		} else {
+			indexes.AddMetric(archive.Numbered{Number: n, Metric: archived})
+		}
 		if err := v.checkArchivedMetric(n, archived); err != nil && v.abortErr == nil {
 			return newDamagedError(rows.TableArchivedMetrics, fmt.Sprintf("metric %q", row.Name), err)
 		}
@@ -141,7 +145,7 @@ func (v *verifier) checkArchivedMetrics() error {
 	if err != nil {
 		return err
 	}
-	return indexes.Finish(*v.view.archive, func(n uint32) bool { return !resident.Has(n) }, v.step)
+	return indexes.Finish(*v.view.archive, func(n uint32) bool { return !unindexed.Has(n) }, v.step)
 }
 
 func (v *verifier) checkArchivedMetric(n uint32, m *archive.Metric) error {

@@ -133,6 +133,16 @@ func (v *view) findArchivedNode(id string) (n uint32, found bool, err error) {
 	return 0, false, err
 }
 
+// wasNodeErased reports whether a node has been erased. It is reliable only for an ID that could be read as a pattern.
+func (v *view) wasNodeErased(id string) (bool, error) {
+	if v.archive == nil || !window.AmbiguousNode(id) {
+		return false, nil
+	}
+
+	numbers, err := v.archive.FindHash(archive.KindNode, archive.HashOf(id))
+	return slices.ContainsFunc(numbers, func(n uint32) bool { return n < v.nodes.Len() && isNodePlaceholder(v.nodes.ID(n)) }), err
+}
+
 // activeNodes returns the nodes that may have data of any metric which the filter accepts.
 func (v *view) activeNodes(f timeFilter) (*rows.NodeSet, error) {
 	// Allow for one widest bucket. A quarantined row is dated at the start of its bucket, which may

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
@@ -196,7 +197,16 @@ func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uin
 }
 
 func addDeletedSpans(seams []pastdata.Seam, series []pastdata.Series, history deleteHistory) error {
+	texts := make(erasure.Dictionary)
+	for _, s := range series {
+		texts.AddMetric(s.Metric)
+		texts.Add(s.Node)
+	}
+
 	for _, d := range history {
+		if d.HasTokens() {
+			d = d.ReplaceTexts(texts.Reveal)
+		}
 		selector, err := window.ParseSelector(d.Metric)
 		if err != nil {
 			return err

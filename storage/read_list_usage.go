@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // reportUsage implements DB.Usage. v.headLock guards the table.
@@ -27,7 +28,8 @@ func (v *view) reportUsage(
 	}
 
 	for name, n := range names.byName {
-		if isSelected(name) {
+		isErased := name == "" || strings.HasPrefix(name, rows.ShadowMark) // a placeholder without its first mark
+		if !isErased && isSelected(name) {
 			r.Names = append(r.Names, usage.Name{
 				Name: name, Bytes: int64(math.Round(n.bytes)), GrowthBytes: int64(math.Round(n.growthBytes)), Streams: n.streams,
 			})
@@ -56,6 +58,8 @@ type usedNames struct {
 	// byGroup finds a name by the group hash of its streams. That works only for remote write, because
 	// the hash of an OTLP stream also covers its scope and start time.
 	byGroup map[uint32]*usedName
+	// byFamilyID names the owner of an index of the archive, whose first metric may have been erased.
+	byFamilyID map[uint32]string
 }
 
 type usedName struct {
@@ -69,6 +73,15 @@ func (v *view) listUsedNames(table *marks.Table) (*usedNames, error) {
 	names, err := v.allFamilyNames(anyTime)
 	for _, name := range names {
 		u.ensureName(name)
+	}
+	if err != nil || v.archive == nil {
+		return u, err
+	}
+
+	families, err := v.archive.Families(window.MaxTime, window.MinTime)
+	u.byFamilyID = make(map[uint32]string)
+	for _, f := range families {
+		u.byFamilyID[f.ID] = f.Name
 	}
 	return u, err
 }

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -148,7 +149,7 @@ func (a *byteAttributor) addLeaf(s stratum, elements []boltfile.Element) error {
 		if err != nil {
 			return err
 		}
-		a.credit(m.nameWithLabels().Name(), s.model, share)
+		a.credit(cmp.Or(a.byFamilyID[share.metric], window.Metric(m.name).Name()), s.model, share)
 	}
 	return nil
 }
@@ -227,7 +228,7 @@ func (a *byteAttributor) residentName(number uint32) (name string, ok bool) {
 		}
 	}
 	if m := c.residentByNumber(a.view.residents, number); m != nil {
-		return m.nameWithLabels().Name(), true
+		return window.Metric(m.name).Name(), true
 	}
 	return "", false
 }

@@ -13,8 +13,8 @@ import (
 // A request selects nodes with strings that may be names or glob patterns (see window.NodeSyntax).
 // This file decides which each string is, and finds the nodes that it matches.
 //
-// A string can be a name only if the catalogue has a node with that ID. The catalogue depends only
-// on the log and never drops an ID. So all members agree, and a name stays a name. In particular, a
+// A string can be a name only if the catalogue has, or has erased, a node with that ID. The catalogue
+// depends only on the log. So all members agree, and a name stays a name. In particular, a
 // repeated delete cannot turn into a pattern after the node's values are gone. A caller who may see only
 // some metrics is an exception; see nodeExists.
 //
@@ -25,6 +25,9 @@ import (
 func (v *view) nodeExists(ctx context.Context, id string) (bool, error) {
 	visibility := metricVisibilityOf(ctx)
 	numbers, err := v.lookUpNodes(id)
+	if len(numbers) == 0 && err == nil && visibility.isVisible == nil {
+		return v.wasNodeErased(id)
+	}
 	if len(numbers) == 0 || visibility.isVisible == nil {
 		return len(numbers) > 0, err
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -16,7 +17,7 @@ import (
 // splits the bucket could wrongly include or omit them, so queries widen their windows to whole
 // buckets.
 type Coarse struct {
-	// Name is the metric name without labels. Empty means all metrics.
+	// Name is the metric name without labels. Empty means all metrics. An erased name is its erasure.Token.
 	Name  string
 	Width window.Width
 	// Span is the affected time. Its bounds are multiples of Width.
@@ -52,7 +53,8 @@ type coarseSpanList []Coarse
 
 // forName returns the coarse spans that apply to a metric name.
 func (l coarseSpanList) forName(name string) coarseSpanList {
-	return slices.DeleteFunc(slices.Clone(l), func(c Coarse) bool { return c.Name != "" && c.Name != name })
+	token := erasure.Token(name)
+	return slices.DeleteFunc(slices.Clone(l), func(c Coarse) bool { return c.Name != "" && c.Name != name && c.Name != token })
 }
 
 // covers reports whether an element of the list already includes c.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -18,6 +19,8 @@ const maxDeleteHistoryBytes = 64 << 10
 //
 // An entry begins at the catalogue's time bound of its metrics. Members may differ in that bound, by
 // time without values, so Hash omits the history.
+//
+// An entry has tokens in place of the names that have been erased since; see erasure.Dictionary.
 //
 // A delete without a start has a second entry, for the time before that bound. An import leaves that time empty,
 // but PromQL still takes it from the upstream, since the cluster never had it.
@@ -73,6 +76,19 @@ func (h deleteHistory) withDelete(d Deletion) deleteHistory {
 	return next
 }
 
+// trimmed returns a history that has grown in several entries as withDelete would have left it.
+func (h deleteHistory) trimmed() deleteHistory {
+	if h = h.withoutExcessEarlierTime(); h.encodedBytes() <= maxDeleteHistoryBytes {
+		return h
+	}
+
+	var fitting deleteHistory
+	for _, d := range h {
+		fitting = fitting.withDelete(d)
+	}
+	return fitting
+}
+
 // encodedBytes returns the length of the encoding, without building it.
 func (h deleteHistory) encodedBytes() (size int) {
 	var scratch [binary.MaxVarintLen64]byte
@@ -99,8 +115,10 @@ func (s *state) listExclusions(name string) (list []Quarantine) {
 			list = append(list, r.Quarantine)
 		}
 	}
+
+	token := erasure.Token(name)
 	for _, d := range s.pastDeletes {
-		if window.Metric(d.Metric).Name() == name && !isEarlierTime(d) {
+		if stored := window.Metric(d.Metric).Name(); (stored == name || stored == token) && !isEarlierTime(d) {
 			list = append(list, Quarantine{Deletion: d})
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
@@ -74,6 +75,10 @@ const (
 	// KindPending appends Entry.Pending to the pending list. Its outcome is Moved unless Entry.WriterTerm is the
 	// entry's term. It needs ClusterFormat10.
 	KindPending Kind = 16
+	// KindErase erases the names in Entry.Erased; see DB.EraseUnusedNames. Its outcome is Moved, and it erases nothing,
+	// unless Entry.WriterTerm is the entry's term and no delete, quarantine or release is unfinished. An entry that
+	// erases names does not advance the log clock. It needs ClusterFormat10.
+	KindErase Kind = 17
 )
 
 // Entry is one entry of the replicated log, as the state machine sees it.
@@ -117,6 +122,8 @@ type Entry struct {
 	RemovalStep *removalstep.Step
 	// Pending is the payload of KindPending.
 	Pending PendingRecord
+	// Erased is the payload of KindErase.
+	Erased erasure.Names
 	// WriterTerm is the term in which the leader prepared the payload.
 	WriterTerm uint64
 }

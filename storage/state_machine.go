@@ -30,6 +30,8 @@ type stateMachine struct {
 	resultBuffer []commandResult        // see reuseResults
 	removalRuns  map[uint64]*removalRun // one for each of appliedState.unfinishedRemovals, by log index
 
+	touched *touchedNames // nil unless this member is running DB.EraseUnusedNames
+
 	quarantineRuleIndex    *quarantineRuleIndex // compiled form of the active quarantine rules
 	lastProducerEvictionMs int64                // expiry clock when expired producers were last evicted from memory
 }
@@ -53,6 +55,7 @@ func (sm *stateMachine) restore(l *loadedFile) {
 	sm.catalogue.lastChangeLogIndex = l.state.index
 	sm.currentHead, sm.quarantineRuleIndex = newHead(), l.state.quarantineRules.compile(l.cluster.Format)
 	sm.currentHead.sequenceNumber = 1 // no head refers to a metric that was only loaded
+	sm.touched = nil                  // the file may have entries that a running sweep has not seen
 
 	sm.removalRuns = make(map[uint64]*removalRun)
 	for _, u := range l.state.unfinishedRemovals {
@@ -114,6 +117,8 @@ func (sm *stateMachine) applyEntry(e *Entry) ([]commandResult, error) {
 		sm.applyRemovalStep(e.RemovalStep, e.Index)
 	case KindPending:
 		results = append(sm.reuseResults(0), sm.applyPendingRecord(e))
+	case KindErase: // it erases nothing; see erasesNames
+		results = []commandResult{{status: sm.eraseStatus(e)}}
 	case KindBatches:
 		sm.removeBeforeWrite(e.Index)
 		results = sm.reuseResults(len(e.Batches))
@@ -154,9 +159,11 @@ func (sm *stateMachine) checkEntry(e *Entry) error {
 		return fmt.Errorf("a removal in steps needs cluster format %d", ClusterFormat9)
 	case e.Kind == KindPending && sm.cluster.Format < ClusterFormat10:
 		return fmt.Errorf("the pending list needs cluster format %d", ClusterFormat10)
+	case e.Kind == KindErase && sm.cluster.Format < ClusterFormat10:
+		return fmt.Errorf("erasing names needs cluster format %d", ClusterFormat10)
 	case e.Kind == KindRemovalStep && e.RemovalStep == nil:
 		return errors.New("step entry has no payload")
-	case e.Kind == KindRemovalStep, e.Kind == KindPending:
+	case e.Kind == KindRemovalStep, e.Kind == KindPending, e.Kind == KindErase:
 		return nil
 	case e.Kind == KindDelete && e.Deletion == nil:
 		return errors.New("delete entry has no payload")
@@ -425,6 +432,7 @@ func (sm *stateMachine) addMetric(name string) *metric {
 	}
 
 	sm.useMetric(m)
+	sm.touched.addMetric(m.number)
 	return m
 }
 
@@ -444,6 +452,7 @@ func (sm *stateMachine) addNode(id string) uint32 {
 	}
 
 	sm.useNode(node)
+	sm.touched.addNode(node)
 	return node
 }
 
@@ -494,6 +503,9 @@ func (sm *stateMachine) applyLivenessSignal(m *metric, node uint32, at int64, si
 
 	sm.useMetric(m)
 	sm.useNode(node)
+	sm.touched.addMetric(m.number)
+	sm.touched.addNode(node)
+
 	span := rows.LiveSpan{First: at, Last: at, Signal: signal}
 	sm.catalogue.extendLiveTimeBounds(m, node, span)
 	if origin.addsSeries(at, sm.appliedState.clockMs) || m.recentSeries.find(node) != nil {

@@ -44,6 +44,12 @@ func (s *state) ruleCutoff(text string) int64 {
 	if !s.retentionRules.Exist() {
 		return window.MinTime
 	}
+
+	// A delete leaves the rows that a rule has expired to the sweep, whose progress differs between members. They must
+	// stay expired when their name is erased.
+	if rows.IsPlaceholder(text) {
+		return s.retentionRules.LatestCutoff()
+	}
 	return s.retentionRules.Cutoff(window.Metric(strings.TrimPrefix(text, rows.ShadowMark)).Name())
 }
 

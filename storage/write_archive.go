@@ -100,15 +100,8 @@ func (tx *rowTx) archiveMetrics(numbers []uint32, groups archive.Range) ([]archi
 		eachEscapedName(newMetric(record.Row.Name, n).nameWithLabels(), func(name string) { escaped[name] = true })
 	}
 
-	liveness, err := tx.view.summariseLiveness(numbers, groups)
-	if err != nil {
+	if err := tx.summariseLivenessIn(records, groups); err != nil {
 		return nil, err
-	}
-	for i, l := range liveness {
-		records[i].Liveness = l.Liveness
-		if len(l.spans) <= archive.MaxLiveSpans {
-			records[i].LiveSpans = l.spans
-		}
 	}
 
 	// bbolt deletes faster from the end of a page.
@@ -123,6 +116,22 @@ func (tx *rowTx) archiveMetrics(numbers []uint32, groups archive.Range) ([]archi
 		s.valuesEnd = max(s.valuesEnd, m.Values().To)
 	}
 	return records, cmp.Or(tx.archive.Add(records), tx.archive.AddEscapedNames(escaped), tx.writer.Err)
+}
+
+// summariseLivenessIn sets the liveness of ascending records from their rows, which groups encloses.
+func (tx *rowTx) summariseLivenessIn(records []archive.Numbered, groups archive.Range) error {
+	liveness, err := tx.view.summariseLiveness(lists.Map(records, func(m archive.Numbered) uint32 { return m.Number }), groups)
+	if err != nil {
+		return err
+	}
+
+	for i, l := range liveness {
+		records[i].Liveness, records[i].LiveSpans = l.Liveness, nil
+		if len(l.spans) <= archive.MaxLiveSpans {
+			records[i].LiveSpans = l.spans
+		}
+	}
+	return nil
 }
 
 // describeForArchive returns the record of a metric, without its liveness.

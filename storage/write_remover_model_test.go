@@ -227,8 +227,9 @@ func (m *tierModel) subtractFromCounters(d Deletion, deleted []modelDelta, whole
 }
 
 // remove applies a random delete, which sometimes matches nothing or must be rejected.
-func (m *tierMachine) remove(mayWait bool) {
-	d := m.drawDeletion()
+func (m *tierMachine) remove(mayWait bool) { m.applyDelete(m.drawDeletion(), mayWait) }
+
+func (m *tierMachine) applyDelete(d Deletion, mayWait bool) {
 	m.applyRemoval(&Entry{Kind: KindDelete, Deletion: &d}, &d, d.Whole(), mayWait, func(span window.Span) Removed {
 		m.deleteSignals(d)
 		removed := m.delete(d, span)

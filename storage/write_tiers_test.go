@@ -345,6 +345,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 		"limit":   func(*rapid.T) { m.limitAge() },
 		"delete":  func(*rapid.T) { m.remove(true) },
 		"aside":   func(*rapid.T) { m.quarantine(true) },
+		"erase":   func(*rapid.T) { m.erase() },
 		"query":   func(*rapid.T) { m.query() },
 		"ask":     func(*rapid.T) { m.query() },
 		"list":    func(*rapid.T) { m.checkListings() },
@@ -353,7 +354,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 }
 
 func (m *tierMachine) run() {
-	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat9, ClusterFormat9, ClusterFormat9, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
+	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat10, ClusterFormat10, ClusterFormat9, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
 	defer func() { _ = m.db.Kill() }()
 	m.addHistory()
 	m.t.Repeat(m.actions())

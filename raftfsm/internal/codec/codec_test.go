@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -179,7 +180,7 @@ func TestEntry_DecodesPending(t *testing.T) {
 // A member stops at an entry that it cannot read. So during a rolling upgrade, every kind that may be written must be
 // known to the previous release.
 func TestEntry_HasNoKindThatNeedsANewFormat(t *testing.T) {
-	const lastKindOfFormat10 = 22
+	const lastKindOfFormat10 = 23
 	for kind := lastKindOfFormat10 + 1; kind <= math.MaxUint8; kind++ {
 		_, err := Decode(appendChecksum(appendHeader(nil, byte(kind), 0)))
 		if err == nil || !strings.Contains(err.Error(), "is unknown") {
@@ -403,6 +404,23 @@ func TestEntry_CompressesLargeStreams(t *testing.T) {
 	for _, block := range []string{"", "0a040300", "ffffffff07"} {
 		if _, err := Decode(withChecksum("01110002" + block)); err == nil || !strings.Contains(err.Error(), "compressed body") {
 			t.Errorf("Decode(block %q) = %v, want an error about the compressed body", block, err)
+		}
+	}
+}
+
+func TestEntry_DecodesErase(t *testing.T) {
+	want := storage.Entry{ClockMs: -1, Kind: storage.KindErase, WriterTerm: 7, Erased: erasure.Names{Metrics: []uint32{3, 4}, Nodes: []uint32{300}}}
+	entry := EncodeErase(want.ClockMs, want.WriterTerm, want.Erased)
+	if pinned := withChecksum("01170001" + "07" + "020300" + "01ac02"); !bytes.Equal(entry, pinned) {
+		t.Errorf("Erase = %x, want %x", entry, pinned)
+	}
+	if got, err := Decode(entry); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("Decode(Erase) = %+v, %v; want %+v", got, err, want)
+	}
+
+	for _, body := range []string{"07", "0700", "07000000", "0781800200"} {
+		if _, err := Decode(withChecksum("01170001" + body)); err == nil {
+			t.Errorf("Decode accepted the body %s", body)
 		}
 	}
 }

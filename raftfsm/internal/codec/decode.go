@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -112,6 +113,9 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 		if e.Pending, err = storage.ParsePendingRecord(r.Next("record", len(r.Rest))); err != nil {
 			r.Fail("%v", err)
 		}
+	case KindErase:
+		e.Kind, e.WriterTerm = storage.KindErase, r.Uvarint("term")
+		e.Erased = erasure.ReadNames(&r.Reader)
 	case KindSetClock:
 		e.Kind, e.SetMs = storage.KindSetClock, r.Varint("time")
 	default:

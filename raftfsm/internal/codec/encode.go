@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -154,6 +155,8 @@ import (
 //
 // kind 22, Pending: the writer's term, a uvarint, and then see storage.PendingRecord.Append.
 //
+// kind 23, Erase: the writer's term, a uvarint, and then see erasure.Names.Append.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -188,6 +191,7 @@ const (
 	KindRemovalStep       = 21
 
 	KindPending = 22
+	KindErase   = 23
 
 	KindFormat     = 14
 	KindInitFormat = 15
@@ -365,6 +369,11 @@ func EncodeRemovalStep(clockMs int64, step *removalstep.Step) []byte {
 // EncodePending returns an entry that appends a record to the pending list, if it is committed in the given term.
 func EncodePending(clockMs int64, term uint64, r storage.PendingRecord) []byte {
 	return appendChecksum(r.Append(binary.AppendUvarint(appendHeader(nil, KindPending, clockMs), term)))
+}
+
+// EncodeErase returns an entry that erases names, if it is committed in the given term.
+func EncodeErase(clockMs int64, term uint64, names erasure.Names) []byte {
+	return appendChecksum(names.Append(binary.AppendUvarint(appendHeader(nil, KindErase, clockMs), term)))
 }
 
 func appendDeletion(b []byte, d *storage.Deletion) []byte {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -28,6 +29,7 @@ func FuzzEntry(f *testing.F) {
 	whole := &storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTime, To: window.MaxTime}}
 	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindDelete, Deletion: whole, InSteps: true}, 7)))
 	f.Add(strip(EncodeRemovalStep(1, sampleStep())))
+	f.Add(strip(EncodeErase(1, 2, erasure.Names{Metrics: []uint32{3, 4}, Nodes: []uint32{300}})))
 	f.Add(strip(EncodeRemoval(1, &storage.Entry{Kind: storage.KindQuarantine, Quarantine: sampleQuarantine()}, commandid.None)))
 	f.Add(strip(EncodeSetClock(1, -2)))
 	f.Add(strip(EncodeCoarse(1, sampleCoarse())))
@@ -74,6 +76,8 @@ func encodeAgain(t *testing.T, e storage.Entry) []byte {
 		return EncodeVerify(e.ClockMs, e.Verification)
 	case storage.KindDelete, storage.KindQuarantine:
 		return EncodeRemoval(e.ClockMs, &e, commandid.None)
+	case storage.KindErase:
+		return EncodeErase(e.ClockMs, e.WriterTerm, e.Erased)
 	case storage.KindRemovalStep:
 		return EncodeRemovalStep(e.ClockMs, e.RemovalStep)
 	default:

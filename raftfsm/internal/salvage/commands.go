@@ -1,8 +1,12 @@
 package salvage
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -14,31 +18,43 @@ import (
 // deleteSuspect is a delete of the directory of which the cluster has no record.
 type deleteSuspect struct {
 	storage.Deletion
-	metrics window.Selector
-	nodes   window.NodeMatcher
-	isLost  bool // the cluster has selected values that the directory has not
+	metrics   window.Selector
+	nodes     window.NodeMatcher
+	hasTokens bool // the directory has erased some of its names
+
+	// repeats holds the deletes to repeat, because the cluster has selected values that the directory has not.
+	repeats       []storage.Deletion
+	checkedSeries map[seriesKey]bool // only with tokens
 }
 
 type deleteSuspects []deleteSuspect
 
 func findUnrecordedDeletes(own, cluster *storage.DB) (suspects deleteSuspects, err error) {
-	recorded := cluster.Deletes()
+	// Only one side may have erased the names of a delete.
+	hashAll := func(d storage.Deletion) storage.Deletion {
+		return d.ReplaceTexts(func(text string) string {
+			if erasure.HasToken(text) {
+				return text
+			}
+			return erasure.Token(text)
+		})
+	}
+
+	recorded := lists.Map(cluster.Deletes(), hashAll)
 	for _, d := range own.Deletes() {
 		// Members may record different starts for one delete.
+		hashed := hashAll(d)
 		i := slices.IndexFunc(recorded, func(r storage.Deletion) bool {
 			r.Span.From = d.Span.From
-			return isSameSelection(r, d)
+			return isSameSelection(r, hashed)
 		})
 		if i >= 0 {
 			recorded = slices.Delete(recorded, i, i+1)
 			continue
 		}
 
-		suspect := deleteSuspect{Deletion: d}
-		if suspect.metrics, err = window.ParseSelector(d.Metric); err != nil {
-			return nil, err
-		}
-		if suspect.nodes, err = window.CompileNodes(d.Nodes); err != nil {
+		suspect, err := newDeleteSuspect(d)
+		if err != nil {
 			return nil, err
 		}
 		suspects = append(suspects, suspect)
@@ -46,20 +62,69 @@ func findUnrecordedDeletes(own, cluster *storage.DB) (suspects deleteSuspects, e
 	return suspects, nil
 }
 
+func newDeleteSuspect(d storage.Deletion) (s deleteSuspect, err error) {
+	s = deleteSuspect{Deletion: d, hasTokens: d.HasTokens()}
+	if s.metrics, err = window.ParseSelector(d.Metric); err == nil {
+		s.nodes, err = window.CompileNodes(d.Nodes)
+	}
+	return s, err
+}
+
+func (d *deleteSuspect) selects(key seriesKey) bool {
+	return d.nodes.Match(key.node) && d.metrics.Match(window.Metric(key.metric))
+}
+
 // noteSurplus records that the cluster has more values of a series in a span than the directory.
 func (l deleteSuspects) noteSurplus(key seriesKey, span window.Span) {
 	for i := range l {
-		d := &l[i]
-		if !d.isLost && span.From < d.Span.To && d.Span.From < span.To {
-			d.isLost = d.nodes.Match(key.node) && d.metrics.Match(window.Metric(key.metric))
+		switch d := &l[i]; {
+		case !span.Overlaps(d.Span):
+		case d.hasTokens:
+			d.noteErasedSurplus(key)
+		case len(d.repeats) == 0 && d.selects(key):
+			d.repeats = append(d.repeats, d.Deletion)
 		}
+	}
+}
+
+// noteErasedSurplus is noteSurplus for a delete with tokens. The series of the cluster supplies their texts.
+func (d *deleteSuspect) noteErasedSurplus(key seriesKey) {
+	if d.checkedSeries[key] {
+		return
+	}
+	if d.checkedSeries == nil {
+		d.checkedSeries = make(map[seriesKey]bool)
+	}
+	d.checkedSeries[key] = true
+
+	texts := make(erasure.Dictionary)
+	texts.AddMetric(window.Metric(key.metric))
+	texts.Add(key.node)
+	revealed, err := newDeleteSuspect(d.ReplaceTexts(texts.Reveal))
+	if err != nil || !revealed.selects(key) { // ReplaceTexts returns a valid delete
+		return
+	}
+
+	// A token that remains would select nothing, or as an exception spare nothing.
+	repeat := revealed.Deletion
+	if erasure.HasToken(repeat.Metric) {
+		repeat.Metric = key.metric
+	}
+	if erasure.HasToken(repeat.Nodes...) {
+		repeat.Nodes = []string{window.EscapeNode(key.node)}
+	}
+	if !slices.ContainsFunc(d.repeats, func(o storage.Deletion) bool { return isSameSelection(o, repeat) }) {
+		d.repeats = append(d.repeats, repeat)
 	}
 }
 
 func (l deleteSuspects) lost() (commands []storage.Entry) {
 	for _, d := range l {
-		if d.isLost {
-			commands = append(commands, storage.Entry{Kind: storage.KindDelete, Deletion: &d.Deletion})
+		slices.SortFunc(d.repeats, func(a, b storage.Deletion) int {
+			return cmp.Or(strings.Compare(a.Metric, b.Metric), slices.Compare(a.Nodes, b.Nodes))
+		})
+		for i := range d.repeats {
+			commands = append(commands, storage.Entry{Kind: storage.KindDelete, Deletion: &d.repeats[i]})
 		}
 	}
 	return commands

@@ -11,7 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Family describes the archived metrics of one name. Its record only grows. The encoding is:
+// Family describes the archived metrics of one name. Its record only grows, until names are erased. The encoding is:
 //
 //	uvarint length . Name . span Span . strings Labels . strings Units . span LowResolution, unless empty
 type Family struct {
@@ -69,6 +69,28 @@ func (a Archive) putFamily(f Family) {
 		value = appendSpan(value, f.LowResolution, 0)
 	}
 	a.Rows.Blocks(tableCatalogue).Put(familyKey(f.Name, f.ID), value)
+}
+
+// PruneFamily removes some labels and units from the record of a name. It removes the whole record if the name has no
+// archived metric.
+func (a Archive) PruneFamily(name string, isLabelGone, isUnitGone func(string) bool) error {
+	f, err := a.Family(name)
+	if f == nil || err != nil {
+		return err
+	}
+	first, err := a.Rows.Blocks(tableChunks).First(chunkKey(f, 0), int64(f.ID)+1)
+	if err != nil {
+		return a.damaged(tableChunks, first.Key, err)
+	}
+
+	if first.Value == nil {
+		a.Rows.Blocks(tableCatalogue).Delete(familyKey(f.Name, f.ID))
+		return nil
+	}
+	f.Labels = slices.DeleteFunc(f.Labels, isLabelGone)
+	f.Units = slices.DeleteFunc(f.Units, isUnitGone)
+	a.putFamily(*f)
+	return nil
 }
 
 // Family returns the family of a name, or nil if none of its metrics was ever archived.
@@ -163,6 +185,9 @@ func (a Archive) editFamilies(metrics []Numbered, edit chunkEdit) error {
 	byName := make(map[string][]Numbered)
 	for _, m := range metrics {
 		name := window.Metric(m.Row.Name).Name()
+		if rows.IsPlaceholder(name) { // it has no family
+			continue
+		}
 		if byName[name] == nil {
 			names = append(names, name)
 		}

@@ -3,6 +3,7 @@ package archive
 import (
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -65,5 +66,30 @@ func (a Archive) AddEscapedNames(added map[string]bool) error {
 	if all = slices.Compact(all); len(all) > len(stored) {
 		a.Rows.Blocks(tableCatalogue).Put(rows.Key{Start: sectionEscapedNames}, appendStrings(nil, all))
 	}
+	return nil
+}
+
+// PruneEscapedNames removes the names that no family has any more from the result of EscapedNames.
+func (a Archive) PruneEscapedNames() error {
+	names, err := a.EscapedNames()
+	if len(names) == 0 || err != nil {
+		return err
+	}
+	families, err := a.Families(window.MaxTime, window.MinTime)
+	if err != nil {
+		return err
+	}
+
+	isUsed := make(map[string]bool)
+	for _, f := range families {
+		isUsed[strings.TrimPrefix(f.Name, rows.ShadowMark)] = true
+		for _, label := range f.Labels {
+			isUsed[label] = true
+			isUsed[strings.TrimPrefix(label, window.ResourcePrefix)] = true
+		}
+	}
+
+	names = slices.DeleteFunc(names, func(name string) bool { return !isUsed[name] })
+	a.Rows.Blocks(tableCatalogue).Put(rows.Key{Start: sectionEscapedNames}, appendStrings(nil, names))
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -12,6 +13,13 @@ import (
 // ShadowMark is the name prefix of a shadow, the hidden metric that holds another metric's
 // quarantined values. No valid metric name begins with it.
 const ShadowMark = "!"
+
+// PlaceholderMark and its number are the name of a metric whose own name is erased. Such a metric has no values. It
+// counts as a shadow, so no selector or listing reaches it.
+const PlaceholderMark = ShadowMark + ShadowMark
+
+// IsPlaceholder reports whether a name begins with PlaceholderMark.
+func IsPlaceholder(name string) bool { return strings.HasPrefix(name, PlaceholderMark) }
 
 // MaxTiers bounds the tiers of a cluster.
 const MaxTiers = 64

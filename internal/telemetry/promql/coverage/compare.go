@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -463,16 +464,26 @@ type exclusion struct {
 	nodes      window.NodeMatcher
 }
 
-func compileExclusions(list []storage.Quarantine) ([]exclusion, error) {
-	var compiled []exclusion
+// compileExclusions sets s.exclusions. The upstream's series must have been read, because they reveal the erased
+// names in a delete.
+func (s *surveyor) compileExclusions(list []storage.Quarantine) error {
+	var texts erasure.Dictionary
+	if slices.ContainsFunc(list, func(q storage.Quarantine) bool { return q.HasTokens() }) {
+		texts = s.scrapedTexts()
+	}
+
+	s.exclusions = nil
 	for _, q := range list {
+		if q.HasTokens() {
+			q.Deletion = q.ReplaceTexts(texts.Reveal)
+		}
 		nodes, err := window.CompileNodes(q.Nodes)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		sel, err := window.ParseSelector(q.Metric)
 		if err != nil {
-			return nil, err
+			return err
 		}
 
 		x := exclusion{
@@ -487,9 +498,19 @@ func compileExclusions(list []storage.Quarantine) ([]exclusion, error) {
 				x.labels[name] = l.Value
 			}
 		}
-		compiled = append(compiled, x)
+		s.exclusions = append(s.exclusions, x)
 	}
-	return compiled, nil
+	return nil
+}
+
+// scrapedTexts returns the label names, label values and nodes of the upstream's series.
+func (s *surveyor) scrapedTexts() erasure.Dictionary {
+	texts := make(erasure.Dictionary)
+	for _, series := range s.scraped {
+		texts.Add(nodeOf(series.labels))
+		series.labels.Range(func(l labels.Label) { texts.Add(l.Name, l.Value) })
+	}
+	return texts
 }
 
 // excludedTime returns the time in which dmt's copy of an upstream series is deleted or quarantined.

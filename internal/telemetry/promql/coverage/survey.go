@@ -120,11 +120,6 @@ func (c *Cache) takeSurvey(
 	byTarget bool,
 	answers map[questionKey]datedAnswer,
 ) (*survey, error) {
-	compiled, err := compileExclusions(exclusions)
-	if err != nil {
-		return nil, err
-	}
-
 	config := c.upstream.readConfig(c.ctx, now)
 	until := now.Unix() - settleSeconds
 	s := &surveyor{
@@ -150,7 +145,6 @@ func (c *Cache) takeSurvey(
 		scraped:      map[string]*scrapedSeries{},
 		jobs:         map[string]*job{},
 		doubts:       map[questionKey]*doubt{},
-		exclusions:   compiled,
 	}
 
 	span := window.Span{
@@ -161,6 +155,10 @@ func (c *Cache) takeSurvey(
 		return nil, err
 	}
 	if err := s.readStore(span); err != nil {
+		return nil, err
+	}
+
+	if err := s.compileExclusions(exclusions); err != nil {
 		return nil, err
 	}
 
@@ -176,6 +174,10 @@ func (c *Cache) takeSurvey(
 		return nil, err
 	}
 
+	// The series that were found meanwhile may reveal further names.
+	if err := s.compileExclusions(exclusions); err != nil {
+		return nil, err
+	}
 	s.compare(pairs)
 	s.resolveDoubts(answers)
 	if err := s.resolveUnproven(); err != nil {

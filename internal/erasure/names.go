@@ -1,0 +1,30 @@
+// Package erasure defines the log entry that erases the names of deleted label sets and nodes, and the tokens that
+// replace those names in the records of deletes. See "Erasing names" in storage/DESIGN.md.
+package erasure
+
+import (
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
+)
+
+// MaxNames limits the metrics of an entry, and its nodes. Each needs about 1.5 KiB while the entry is applied. With
+// fewer, a sweep takes more entries, and each holds up the writes while the members reload their catalogues.
+const MaxNames = 1 << 15
+
+// Names lists the metrics and nodes whose names an entry erases, by ascending number.
+type Names struct{ Metrics, Nodes []uint32 }
+
+// Len returns the number of metrics and nodes.
+func (n Names) Len() int { return len(n.Metrics) + len(n.Nodes) }
+
+// Append appends
+//
+//	metrics . nodes        see removalstep.AppendNumbers
+func (n Names) Append(b []byte) []byte {
+	return removalstep.AppendNumbers(removalstep.AppendNumbers(b, n.Metrics), n.Nodes)
+}
+
+// ReadNames decodes the output of Append.
+func ReadNames(r *binread.Reader) Names {
+	return Names{Metrics: removalstep.ReadNumbers(r, MaxNames), Nodes: removalstep.ReadNumbers(r, MaxNames)}
+}

@@ -1,0 +1,133 @@
+package erasure
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+const tokenPrefix = "erased_"
+
+var tokenPattern = regexp.MustCompile(tokenPrefix + "[0-9a-f]{16}")
+
+// Token returns the text that stands for an erased one: a prefix, and 64 bits of its SHA-256. It is valid as a metric
+// name, label name, label value and node. The hash has no salt, so it can confirm a guess.
+func Token(text string) string {
+	sum := sha256.Sum256([]byte(text))
+	return tokenPrefix + hex.EncodeToString(sum[:8])
+}
+
+// HasToken reports whether any of the selectors or node patterns contains a token.
+func HasToken(texts ...string) bool { return slices.ContainsFunc(texts, tokenPattern.MatchString) }
+
+// Dictionary holds texts by their tokens. A delete with tokens selects a series if it does so after Reveal, with a
+// dictionary that has the series. The remaining tokens equal none of the series' texts, and neither did their originals.
+type Dictionary map[string]string
+
+// Add adds metric names, label names without the resource prefix, label values or nodes.
+func (d Dictionary) Add(texts ...string) {
+	for _, text := range texts {
+		d[Token(text)] = text
+	}
+}
+
+// AddMetric adds the name and the labels of a metric.
+func (d Dictionary) AddMetric(m window.Metric) {
+	d.Add(m.Name())
+	for _, l := range m.Labels() {
+		d.Add(strings.TrimPrefix(l.Name, window.ResourcePrefix), l.Value)
+	}
+}
+
+// Reveal returns the text of a known token. It returns any other text unchanged.
+func (d Dictionary) Reveal(text string) string {
+	if original, ok := d[text]; ok {
+		return original
+	}
+	return text
+}
+
+var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
+
+// Equality returns the condition that a label has a value, in the syntax of a selector.
+func Equality(label, value string) string { return label + "=" + quote(value) }
+
+func quote(value string) string { return `"` + valueEscaper.Replace(value) + `"` }
+
+// ReplaceInSelector returns a canonical selector after replace has been applied to its name, its label names without
+// the resource prefix, and the non-empty values of its operators = and !=. If the result exceeds the limits of a
+// selector, it selects the whole name instead.
+func ReplaceInSelector(selector string, replace func(string) string) string {
+	sel, err := window.ParseSelector(selector)
+	if err != nil {
+		return selector // it selects nothing
+	}
+
+	replaceLabel := func(label string) string {
+		short := strings.TrimPrefix(label, window.ResourcePrefix)
+		return label[:len(label)-len(short)] + replace(short)
+	}
+	replaceValue := func(value string) string {
+		if value == "" {
+			return ""
+		}
+		return replace(value)
+	}
+
+	var conditions []string
+	if metric, isClosed := sel.Metric(); isClosed {
+		for _, l := range metric.Labels() {
+			conditions = append(conditions, Equality(replaceLabel(l.Name), replaceValue(l.Value)))
+		}
+	} else {
+		for _, c := range sel.Conditions() {
+			label := replaceLabel(c.Label())
+			switch parts := match.FromSelector(c); {
+			case parts.Pattern != "" || parts.Values[0] == "":
+				conditions = append(conditions, label+strings.TrimPrefix(c.String(), c.Label()))
+			case parts.Negated:
+				conditions = append(conditions, label+"!="+quote(replace(parts.Values[0])))
+			default:
+				conditions = append(conditions, Equality(label, replace(parts.Values[0])))
+			}
+		}
+		conditions = append(conditions, "*")
+	}
+	return JoinSelector(replace(sel.Name()), conditions)
+}
+
+// JoinSelector returns the canonical selector with a name and some conditions, of which the last may be *. If that
+// exceeds the limits of a selector, it selects the whole name instead.
+func JoinSelector(name string, conditions []string) string {
+	sel, err := window.ParseSelector(name + "{" + strings.Join(conditions, ",") + "}")
+	if err != nil {
+		return name + "{*}"
+	}
+	return sel.String()
+}
+
+// ReplaceInNodes returns node patterns after replace has been applied to the IDs that they name without a wildcard.
+func ReplaceInNodes(patterns []string, replace func(string) string) []string {
+	replaced := slices.Clone(patterns)
+	for i, pattern := range patterns {
+		if id, ok := LiteralNode(pattern); ok && replace(id) != id {
+			replaced[i] = window.EscapeNode(replace(id))
+		}
+	}
+	return replaced
+}
+
+// LiteralNode returns the only ID that a node pattern matches, or false if it has a wildcard.
+func LiteralNode(pattern string) (id string, ok bool) {
+	matcher, err := window.CompileNodes([]string{pattern})
+	ids, ok := matcher.Exact()
+	if err != nil || !ok {
+		return "", false
+	}
+	return ids[0], true
+}

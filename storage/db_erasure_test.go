@@ -1,0 +1,680 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
+	"github.com/distributed-median-tracker/dmt/internal/removalstep"
+	"github.com/distributed-median-tracker/dmt/internal/retention"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// erasureDB is a DB of the latest format that keeps its log. Its clock starts at epoch.
+type erasureDB struct {
+	*DB
+	t       testing.TB
+	log     []*Entry
+	nowSecs int64
+}
+
+func newErasureDB(t testing.TB) *erasureDB {
+	db := &erasureDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t, nowSecs: window.TenSeconds.Floor(epoch.Unix())}
+	db.totalsPolicy = eagerTotals
+	cluster := testCluster()
+	cluster.Format = ClusterFormat10
+	db.apply(&Entry{Kind: KindInit, Cluster: cluster})
+	return db
+}
+
+func (db *erasureDB) apply(e *Entry) []Outcome {
+	db.t.Helper()
+	db.log = append(db.log, e)
+	e.Index, e.Term, e.ClockMs = uint64(len(db.log)), 1, 1000*db.nowSecs
+	return mustApply(db.t, db.DB, e)
+}
+
+// write adds one value to each series, which is a metric and a node with a space between them.
+func (db *erasureDB) write(series ...string) {
+	db.t.Helper()
+	var deltas []Delta
+	for _, s := range series {
+		metric, node, _ := strings.Cut(s, " ")
+		deltas = append(deltas, newDelta(metric, node, db.nowSecs, 1))
+	}
+	db.apply(&Entry{Kind: KindMarked, Marked: []Marked{{Deltas: deltas}}})
+}
+
+func (db *erasureDB) report(metric, node string, ended bool) {
+	db.t.Helper()
+	db.apply(&Entry{Kind: KindMarked, Marked: []Marked{{Reports: []SeriesReport{{Metric: metric, Node: node, At: db.nowSecs, Ended: ended}}}}})
+}
+
+func (db *erasureDB) run(e *Entry) {
+	db.t.Helper()
+	e.InSteps = true
+	if out := db.apply(e); out[0].Removal.Refused {
+		db.t.Fatalf("entry %d is refused", e.Index)
+	}
+	db.continueRemovals()
+}
+
+func (db *erasureDB) continueRemovals() {
+	err := db.ContinueRemovals(ctx, func(step *removalstep.Step) error {
+		db.apply(&Entry{Kind: KindRemovalStep, RemovalStep: step})
+		return nil
+	})
+	if err != nil {
+		db.t.Fatal(err)
+	}
+}
+
+func (db *erasureDB) delete(selector string, nodes ...string) {
+	db.t.Helper()
+	db.run(&Entry{Kind: KindDelete, Deletion: &Deletion{Metric: selector, Nodes: nodes, Span: allTime}})
+}
+
+// deleteLastMinute deletes the values of a window, which leaves the live spans.
+func (db *erasureDB) deleteLastMinute(selector string, nodes ...string) {
+	db.t.Helper()
+	db.run(&Entry{Kind: KindDelete, Deletion: &Deletion{Metric: selector, Nodes: nodes, Span: window.Span{From: db.nowSecs - 60, To: db.nowSecs + 10}}})
+}
+
+func (db *erasureDB) quarantine(release bool, selector string, nodes ...string) {
+	db.t.Helper()
+	q := &Quarantine{Deletion: Deletion{Metric: selector, Nodes: nodes, Span: allTime}, Release: release, Reason: "about a secret"}
+	db.run(&Entry{Kind: KindQuarantine, Quarantine: q})
+}
+
+func (db *erasureDB) archiveAll() {
+	db.t.Helper()
+	mustFlush(db.t, db.DB)
+	mustArchive(db.t, db.DB, always)
+}
+
+// sweep calls afterScan, if it is not nil, before the first entry.
+func (db *erasureDB) sweep(afterScan func()) ErasedNames {
+	db.t.Helper()
+	result, err := db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (Status, error) {
+		if afterScan != nil {
+			afterScan()
+			afterScan = nil
+		}
+		return db.apply(&Entry{Kind: KindErase, WriterTerm: 1, Erased: choose()})[0].Status, nil
+	})
+	if err != nil {
+		db.t.Fatalf("EraseUnusedNames: %v", err)
+	}
+	return result
+}
+
+func (db *erasureDB) wantSweep(want ErasedNames) {
+	db.t.Helper()
+	if got := db.sweep(nil); got != want {
+		db.t.Errorf("EraseUnusedNames = %+v, want %+v", got, want)
+	}
+}
+
+func (db *erasureDB) count(selector string) uint64 {
+	db.t.Helper()
+	a, err := db.Query(ctx, checkedQuery(db.t, window.Query{Metric: window.Metric(selector)}))
+	if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+		db.t.Fatalf("Query(%s): %v", selector, err)
+	}
+	if len(a.Results) == 0 {
+		return 0
+	}
+	return a.Results[0].Count
+}
+
+// checkFile expects a valid file, and the content of a member that has only applied the log.
+func (db *erasureDB) checkFile() {
+	db.t.Helper()
+	if r, err := db.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
+		db.t.Fatalf("Check = %v, %v", r.Damaged, err)
+	}
+
+	other := mustOpen(db.t, filepath.Join(db.t.TempDir(), "state.db"), manualFlush(db.t))
+	for _, e := range db.log {
+		mustApply(db.t, other, e)
+	}
+	if hashOf(db.t, db.DB) != hashOf(db.t, other) {
+		db.t.Error("the hash differs from that of the log alone")
+	}
+}
+
+// tablesWith compacts the file, and returns the tables whose records, also compressed ones, contain a text.
+func (db *erasureDB) tablesWith(text string) (tables []string) {
+	db.t.Helper()
+	if err := cmp.Or(db.Flush(ctx), db.Compact(ctx)); err != nil {
+		db.t.Fatal(err)
+	}
+	note := func(table string, value []byte) {
+		if bytes.Contains(value, []byte(text)) && !slices.Contains(tables, table) {
+			tables = append(tables, table)
+		}
+	}
+
+	err := db.file.Read(func(tx *bbolt.Tx) error {
+		return tx.ForEach(func(name []byte, table *bbolt.Bucket) error {
+			if strings.HasPrefix(string(name), rows.PrefixArchive) {
+				for record, err := range (&rows.Reader{Tx: tx}).Blocks(string(name)).Records(rows.Key{Start: -1}, math.MaxUint32) {
+					if err != nil {
+						return err
+					}
+					note(string(name), record.Value)
+				}
+			}
+			return table.ForEach(func(_, value []byte) error {
+				note(string(name), value)
+				return nil
+			})
+		})
+	})
+	raw, readErr := os.ReadFile(db.path)
+	if err = cmp.Or(err, readErr); err != nil {
+		db.t.Fatal(err)
+	}
+	if len(tables) == 0 {
+		note("the file", raw)
+	}
+	return tables
+}
+
+func (db *erasureDB) wantNoSecret() {
+	db.t.Helper()
+	if tables := db.tablesWith("secret"); len(tables) > 0 {
+		db.t.Errorf("the secret is in %v", tables)
+	}
+	db.checkFile()
+}
+
+// isBlocked reports whether an import would skip some time of a series.
+func (db *erasureDB) isBlocked(metric, node string) bool {
+	db.t.Helper()
+	seams, err := db.SeamsOf(ctx, []pastdata.Series{{Metric: window.Metric(metric), Node: node}})
+	if err != nil {
+		db.t.Fatal(err)
+	}
+	return len(seams[0].Deleted) > 0
+}
+
+// writeGrid writes enough label sets of a name for totals. The first three have the extra labels.
+func (db *erasureDB) writeGrid(name, first string) {
+	var series []string
+	for _, labels := range []string{first, `user="b"`, `user="c"`, `user="d"`, `user="e"`, `user="f"`} {
+		for route := range 3 {
+			series = append(series, fmt.Sprintf(`%s{route="%d",%s} web`, name, route, labels))
+		}
+	}
+	db.write(series...)
+	mustFlush(db.t, db.DB)
+	if err := db.buildTotals(100); err != nil {
+		db.t.Fatal(err)
+	}
+}
+
+func TestErasure_LeavesNoText(t *testing.T) {
+	cases := map[string]func(*erasureDB) (remove func()){
+		"label value": func(db *erasureDB) func() {
+			db.writeGrid("lat", `user="secret"`)
+			return func() { db.delete(`lat{user="secret",*}`) }
+		},
+		"regular expression": func(db *erasureDB) func() {
+			db.writeGrid("lat", `user="secret"`)
+			return func() { db.delete(`lat{user=~"secre.*|secret"}`) }
+		},
+		"exception": func(db *erasureDB) func() {
+			db.writeGrid("lat", `user="secret"`)
+			return func() {
+				db.delete(`lat{route="0",user!="secret"}`)
+				db.delete(`lat{route="1",user!~"b|secret"}`)
+				db.delete(`lat{user="secret",*}`)
+			}
+		},
+		"label name": func(db *erasureDB) func() {
+			db.writeGrid("lat", `secret_uf6_="1"`)
+			return func() { db.delete(`lat{secret_uf6_!=""}`) }
+		},
+		"unit": func(db *erasureDB) func() {
+			db.write(`lat{__res_unit="secret"} web`, `lat{__res_unit="s"} web`)
+			return func() { db.delete(`lat{unit="secret"}`) }
+		},
+		"name": func(db *erasureDB) func() {
+			db.writeGrid("secret_uf6_", `user="a"`)
+			db.apply(&Entry{Kind: KindCoarse, Coarse: []Coarse{{Name: "secret_uf6_", Width: 60, Span: window.Span{From: db.nowSecs, To: db.nowSecs + 1}.Outward(60)}}})
+			return func() { db.delete("secret_uf6_{*}") }
+		},
+		"node": func(db *erasureDB) func() {
+			db.write("lat secret-1", "lat secret-2", "lat web")
+			return func() {
+				db.delete("lat", "secret-1")
+				db.deleteLastMinute("lat", "secret*")
+			}
+		},
+		"window": func(db *erasureDB) func() {
+			db.write(`lat{user="secret"} web`, `lat{user="a"} web`)
+			return func() { db.deleteLastMinute(`lat{user="secret"}`) }
+		},
+		"quarantined": func(db *erasureDB) func() {
+			db.write(`lat{user="secret"} secret`, `lat{user="a"} web`)
+			db.quarantine(false, `lat{user="secret"}`)
+			return func() { db.delete(`lat{user="secret"}`) }
+		},
+	}
+
+	for name, prepare := range cases {
+		for _, archiving := range []string{"never", "before the delete", "after the delete"} {
+			t.Run(name+", archived "+archiving, func(t *testing.T) {
+				t.Parallel()
+				db := newErasureDB(t)
+				remove := prepare(db)
+				if archiving == "before the delete" {
+					db.archiveAll()
+				}
+				remove()
+				if archiving == "after the delete" {
+					db.archiveAll()
+				}
+				if len(db.tablesWith("secret")) == 0 {
+					t.Fatal("the search does not find the secret before the sweep")
+				}
+
+				before := db.count("lat{*}")
+				db.maxErasedNames = 2 + len(name)%2*erasure.MaxNames
+				db.sweep(nil)
+				db.wantNoSecret()
+				if err := db.buildTotals(100); err != nil {
+					t.Fatal(err)
+				}
+				if got := db.count("lat{*}"); got != before {
+					t.Errorf("lat has %d values, want %d", got, before)
+				}
+				db.checkFile()
+			})
+		}
+	}
+}
+
+func TestErasure_ReturningLabelSetCountsFromZero(t *testing.T) {
+	db := newErasureDB(t)
+	db.writeGrid("lat", `user="secret"`)
+	db.delete(`lat{user="secret",*}`)
+	db.wantSweep(ErasedNames{LabelSets: 3})
+	db.wantSweep(ErasedNames{})
+
+	db.write(`lat{route="0",user="secret"} web`)
+	for selector, want := range map[string]uint64{`lat{user="secret",*}`: 1, `lat{*}`: 16} {
+		if err := cmp.Or(db.Flush(ctx), db.buildTotals(100)); err != nil || db.count(selector) != want {
+			t.Errorf("%s has %d values (%v), want %d", selector, db.count(selector), err, want)
+		}
+	}
+	db.wantSweep(ErasedNames{Kept: KeptNames{LabelSetsWithValues: 1}})
+	db.checkFile()
+}
+
+func TestErasure_SparesWhatArrivesAfterTheScan(t *testing.T) {
+	for name, arrive := range map[string]func(*erasureDB){
+		"value":      func(db *erasureDB) { db.write("lat n") },
+		"report":     func(db *erasureDB) { db.report("lat", "n", false) },
+		"end marker": func(db *erasureDB) { db.report("lat", "n", true) },
+		"quarantined value": func(db *erasureDB) {
+			db.quarantine(false, "lat{*}")
+			db.write("lat n")
+		},
+	} {
+		db := newErasureDB(t)
+		db.write("lat n", "other n2")
+		db.delete("lat")
+		db.delete("other")
+		want := ErasedNames{LabelSets: 1, Nodes: 1, Kept: KeptNames{Written: 2}}
+		if got := db.sweep(func() { arrive(db) }); got != want {
+			t.Errorf("%s: EraseUnusedNames = %+v, want %+v", name, got, want)
+		}
+		db.checkFile()
+	}
+}
+
+func TestErasure_SparesANodeWhoseOnlyValueIsQuarantinedAfterTheScan(t *testing.T) {
+	db := newErasureDB(t)
+	db.quarantine(false, "new{*}")
+	db.write("lat n")
+	db.delete("lat")
+	if got := db.sweep(func() { db.write("new n") }); got.Nodes != 0 {
+		t.Errorf("EraseUnusedNames = %+v, want no node", got)
+	}
+}
+
+func TestErasure_StopsIfTheFileIsReplaced(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat n")
+	db.delete("lat")
+	_, err := db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (Status, error) {
+		if err := db.Replace(streamTo(t, db.DB)); err != nil {
+			t.Fatal(err)
+		}
+		if names := choose(); names.Len() > 0 {
+			t.Errorf("the entry has the names %v", names)
+		}
+		return Applied, nil
+	})
+	if !errors.Is(err, errSweepInterrupted) {
+		t.Errorf("EraseUnusedNames: %v, want %v", err, errSweepInterrupted)
+	}
+}
+
+func TestErasure_IgnoresAnEntryThatMayBeStale(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat n", "other web")
+	db.delete("lat")
+	names := erasure.Names{Metrics: []uint32{0}, Nodes: []uint32{0}}
+	wantKept := func(e *Entry, status Status) {
+		t.Helper()
+		if out := db.apply(e); out[0].Status != status || len(db.tablesWith("!!")) > 0 {
+			t.Errorf("Apply(%+v) = %v, want %v and no erased metric", e, out, status)
+		}
+	}
+
+	wantKept(&Entry{Kind: KindErase, WriterTerm: 2, Erased: names}, Moved)
+	wantKept(&Entry{Kind: KindErase, WriterTerm: 1, Erased: erasure.Names{Metrics: []uint32{1, 9}, Nodes: []uint32{9}}}, Applied)
+
+	// The sweep repeats an entry that meets an unfinished command.
+	wantKept(&Entry{Kind: KindDelete, InSteps: true, Deletion: &Deletion{Metric: "unknown", Span: allTime}}, Applied)
+	wantKept(&Entry{Kind: KindErase, WriterTerm: 1, Erased: names}, Moved)
+	db.continueRemovals()
+	statuses := []Status{Moved, Applied}
+	got, err := db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (status Status, _ error) {
+		choose()
+		status, statuses = statuses[0], statuses[1:]
+		return status, nil
+	})
+	if err != nil || len(statuses) > 0 || got.LabelSets != 1 {
+		t.Errorf("EraseUnusedNames = %+v, %v with %v left, want a second attempt", got, err, statuses)
+	}
+}
+
+func TestErasure_NeedsFormat10(t *testing.T) {
+	e := &Entry{Index: 2, Term: 1, Kind: KindErase, WriterTerm: 1, Erased: erasure.Names{Nodes: []uint32{0}}}
+	if _, err := newDB(t).Apply(e); err == nil {
+		t.Error("Apply accepted the entry")
+	}
+}
+
+func TestErasure_CountsTheNamesThatStay(t *testing.T) {
+	db := newErasureDB(t)
+	db.write(`lat{user="secret"} secret`, "lat web", "lat busy", "other busy", `part{a="1"} web`, `part{a="1"} busy`)
+	db.quarantine(false, `lat{user="secret",*}`, "secret")
+	db.delete("lat{*}", "secret", "busy")
+	db.delete(`part{a="1"}`, "web")
+	db.wantSweep(ErasedNames{Kept: KeptNames{LabelSetsWithValues: 1, NodesWithValues: 2, Quarantined: 2}})
+
+	db.quarantine(true, "lat{*}")
+	db.wantSweep(ErasedNames{LabelSets: 1, Nodes: 1, Kept: KeptNames{LabelSetsWithValues: 1, NodesWithValues: 2}})
+	db.wantNoSecret()
+}
+
+func TestErasure_TakesOnlyTheIdleSeriesThatWereDeleted(t *testing.T) {
+	db := newErasureDB(t)
+	db.report(`lat{user="earlier"}`, "web", false)
+	db.nowSecs += 600
+	db.write("kept web")
+	for _, metric := range []string{`lat{user="secret1"}`, `lat{user="secret2"}`, `lat{user="secret3"}`, "idle"} {
+		db.report(metric, "web", false)
+	}
+	db.delete(`lat{user="secret2"}`)
+	db.delete(`lat{user="secret3"}`)
+	db.deleteLastMinute("lat{*}")
+
+	db.nowSecs += 60
+	db.report(`lat{user="secret2"}`, "web", false)
+	db.nowSecs += 600
+	db.report(`lat{user="secret3"}`, "web", true)
+	db.report(`lat{user="later"}`, "web", false)
+	db.wantSweep(ErasedNames{LabelSets: 3})
+	db.wantNoSecret()
+
+	db.report(`lat{user="secret2"}`, "web", false)
+	db.wantSweep(ErasedNames{Kept: KeptNames{Written: 1}})
+}
+
+// The archived record of a metric says when any of its series was live.
+func TestErasure_UpdatesTheLiveSpansOfAnArchivedMetric(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat web")
+	db.nowSecs += 600
+	db.write("lat secret")
+	db.deleteLastMinute("lat", "secret")
+	db.archiveAll()
+	db.wantSweep(ErasedNames{Nodes: 1})
+
+	err := db.readCatalogue(ctx, func(v *view) error {
+		m, err := v.findMetric("lat")
+		if err == nil && len(m.archived.LiveSpans) != 1 {
+			t.Errorf("live spans = %v, want one", m.archived.LiveSpans)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	db.wantNoSecret()
+}
+
+func TestErasure_KeepsTheEffectOfDeletes(t *testing.T) {
+	db := newErasureDB(t)
+	db.write(`lat{user="secret1"} web`, `lat{user="secret2"} web`, `lat{user="a@b"} web`, `lat{user="x"} web`, `lat{user="x"} secret-1`, "secret web")
+	db.delete(`lat{user=~"secret."}`)
+	db.delete(`lat{user=~".*@.*"}`)
+	db.delete("lat{*}", "secret-*")
+	db.delete("secret")
+	db.sweep(nil)
+	db.wantNoSecret()
+
+	for series, want := range map[string]bool{
+		`lat{user="secret1"} new`: true, `lat{user="secret2"} web`: true, `lat{user="new@b"} web`: true, `lat{user="y"} secret-1`: true,
+		"secret web": true, `lat{user="x"} web`: false, "lat web": false, `secret{a="1"} web`: false,
+	} {
+		metric, node, _ := strings.Cut(series, " ")
+		if got := db.isBlocked(metric, node); got != want {
+			t.Errorf("the import of %s is blocked: %v, want %v", series, got, want)
+		}
+	}
+	if len(db.Exclusions("secret")) != 1 {
+		t.Errorf("Exclusions of the erased name = %v, want its delete", db.Exclusions("secret"))
+	}
+}
+
+func TestErasure_ExpandsNoPatternOfManyValues(t *testing.T) {
+	for pattern, blocksAll := range map[string]bool{"user-[0-9]+": false, "user-[0-9]+|secret": true} {
+		db := newErasureDB(t)
+		series := []string{"lat web"}
+		for i := range maxExpandedValues + 1 {
+			series = append(series, fmt.Sprintf(`lat{user="user-%d"} web`, i))
+		}
+		if blocksAll {
+			series = append(series, `lat{user="secret"} web`)
+		}
+		db.write(series...)
+		db.delete(fmt.Sprintf("lat{user=~%q}", pattern))
+		db.sweep(nil)
+
+		db.wantNoSecret()
+		if !db.isBlocked(`lat{user="user-7"}`, "web") || db.isBlocked("lat", "web") != blocksAll {
+			t.Errorf("the deletes after %s are %v", pattern, db.Deletes())
+		}
+	}
+}
+
+func TestErasure_KeepsCoarseSpans(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("secret web")
+	db.delete("secret")
+	db.apply(&Entry{Kind: KindCoarse, Coarse: []Coarse{{Name: "secret", Width: 60, Span: window.Span{From: db.nowSecs, To: db.nowSecs + 1}.Outward(60)}}})
+	db.sweep(nil)
+	if spans := db.appliedState.coarseSpans; len(spans.forName("secret")) != 1 || len(spans.forName("other")) != 0 {
+		t.Errorf("coarse spans = %v, want one that applies to the erased name", spans)
+	}
+}
+
+func TestErasure_NodeNameStaysAName(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat worker[1]", "lat worker1")
+	db.delete("lat", window.EscapeNode("worker[1]"))
+	db.wantSweep(ErasedNames{Nodes: 1})
+
+	want := []string{window.EscapeNode("worker[1]"), "worker[2]"}
+	if got := db.NodePatterns(ctx, window.AutoNodes, []string{"worker[1]", "worker[2]"}); !slices.Equal(got, want) {
+		t.Errorf("NodePatterns = %q, want %q", got, want)
+	}
+}
+
+func TestErasure_KeepsBucketEdges(t *testing.T) {
+	db := newErasureDB(t)
+	var record layout.Record
+	record.Add("web", db.nowSecs, []float64{1, 2})
+	key := layout.Key("secret")
+	db.write("secret web")
+	db.apply(&Entry{Kind: KindMarked, Marked: []Marked{{Marks: []Mark{{Key: key, Value: record.Encode()}}}}})
+	db.delete("secret")
+	db.archiveAll()
+	db.sweep(nil)
+
+	if values, err := db.Marks(ctx, []MarkKey{key}); err != nil || !bytes.Equal(values[0], record.Encode()) {
+		t.Errorf("Marks = %x, %v, want the record", values, err)
+	}
+	db.wantNoSecret()
+}
+
+// A delete leaves the node rows that a rule has expired. Only one of two members has swept them.
+func TestErasure_ExpiredRowsStayExpired(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat a", "lat b")
+	mustFlush(t, db.DB)
+	db.apply(&Entry{Kind: KindRetentionRule, RetentionRule: &retention.Rule{Pattern: "lat", MaxAgeSeconds: 3 * 86400}})
+	mustFlush(t, db.DB)
+	db.nowSecs += 10 * 86400
+	db.apply(&Entry{Kind: KindAcceptClock})
+	db.run(&Entry{Kind: KindDelete, Deletion: &Deletion{Metric: "lat", Span: allTime}})
+	db.apply(&Entry{Kind: KindErase, WriterTerm: 1, Erased: erasure.Names{Metrics: []uint32{0}}})
+
+	if cutoff := db.appliedState.ruleCutoff("!!0"); cutoff < db.appliedState.ruleCutoff("lat") {
+		t.Errorf("the rule cutoff of the placeholder is %d, before that of its name", cutoff)
+	}
+	db.checkFile()
+}
+
+func TestErasure_SurvivesACrashAtEachStep(t *testing.T) {
+	db := newErasureDB(t)
+	db.writeGrid("lat", `user="secret"`)
+	db.write("lat secret")
+	db.archiveAll()
+	db.delete(`lat{user="secret",*}`)
+	db.delete("lat", "secret")
+
+	var copies []string
+	crash := func() {
+		copies = append(copies, filepath.Join(t.TempDir(), "state.db"))
+		copyFile(t, db.path, copies[len(copies)-1])
+	}
+	db.testHookBeforeCommit = crash
+	db.maxErasedNames = 2
+	db.sweep(func() { db.write(`lat{user="b"} web`) })
+	crash()
+
+	for i, path := range copies {
+		if _, err := VerifyFile(path); err != nil {
+			t.Fatalf("VerifyFile of copy %d: %v", i, err)
+		}
+		restarted := mustOpen(t, path, manualFlush(t))
+		for _, e := range db.log {
+			mustApply(t, restarted, e)
+		}
+		if hashOf(t, restarted) != hashOf(t, db.DB) {
+			t.Errorf("copy %d of %d has another hash after the replay", i, len(copies))
+		}
+	}
+}
+
+// A reader that has captured the old catalogue must not read the new file with it.
+func TestErasure_ViewAcrossTheEntryBeginsAgain(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat web", "secret web")
+	db.archiveAll()
+	db.write("secret web")
+	db.delete("secret")
+	db.testHookOpenView = func() {
+		db.testHookOpenView = nil
+		db.sweep(nil)
+	}
+	if got := hashOf(t, db.DB); got != hashOf(t, db.DB) {
+		t.Error("the hash of a view across the entry differs from the next one")
+	}
+}
+
+func TestErasure_PlaceholdersSurviveARebuild(t *testing.T) {
+	db := newErasureDB(t)
+	db.writeGrid("lat", `user="secret"`)
+	db.write("lat secret")
+	db.delete(`lat{user="secret",*}`)
+	db.delete("lat", "secret")
+	db.sweep(nil)
+
+	damaged, path := filepath.Join(t.TempDir(), "damaged.db"), filepath.Join(t.TempDir(), "state.db")
+	copyFile(t, db.path, damaged)
+	if losses, err := Rebuild(ctx, damaged, path); err != nil || len(losses) > 0 {
+		t.Fatalf("Rebuild = %v, %v", losses, err)
+	}
+	db.DB = mustOpen(t, path, manualFlush(t))
+	db.wantSweep(ErasedNames{})
+	db.checkFile()
+	db.archiveAll()
+	db.wantNoSecret()
+}
+
+func TestErasure_UsageListsNoPlaceholder(t *testing.T) {
+	db := newErasureDB(t)
+	db.writeGrid("lat", `user="secret"`)
+	db.writeGrid("secret", `user="a"`)
+	db.archiveAll()
+	db.delete(`lat{user="secret",*}`)
+	db.delete("secret{*}")
+	db.sweep(nil)
+
+	report, err := db.Usage(ctx, func(string) bool { return true }, 100)
+	if err != nil || len(report.Names) != 1 || report.Names[0].Name != "lat" {
+		t.Errorf("Usage = %+v, %v, want only lat", report.Names, err)
+	}
+}
+
+// BenchmarkErasure measures the time for which an entry holds up the writes.
+func BenchmarkErasure(b *testing.B) {
+	db := newErasureDB(b)
+	db.totalsPolicy = defaultTotalsPolicy
+	for pod := range 1000 {
+		var series []string
+		for route := range 100 {
+			series = append(series, fmt.Sprintf(`lat{pod="pod-%d",route="/%d"} pod-%[1]d`, pod, route))
+		}
+		db.write(series...)
+	}
+
+	for b.Loop() {
+		b.StopTimer()
+		db.write(`lat{pod="pod-0",route="secret"} pod-0`)
+		db.delete(`lat{route="secret",*}`)
+		db.sweep(b.StartTimer)
+	}
+}
