@@ -193,7 +193,8 @@ func (h *histogram) addSample(s *Sample, b *Batch, now instant) bool {
 	}
 	i, found := h.findScrape(s.At)
 	if !found {
-		sc := &scrape{scrapedAt: s.At, samples: make([]scrapeSample, 0, len(h.expectedSeries)), firstArrivalAt: now}
+		// _count needs a place besides the expected series, until the +Inf bucket replaces it.
+		sc := &scrape{scrapedAt: s.At, samples: make([]scrapeSample, 0, len(h.expectedSeries)+1), firstArrivalAt: now}
 		h.pendingScrapes, h.scrapesBytes = slices.Insert(h.pendingScrapes, i, sc), h.scrapesBytes+sc.sizeBytes()
 	}
 	sc := h.pendingScrapes[i]

@@ -40,6 +40,7 @@ func (a *Assembler) admitsSample(h *histogram, at int64, startsScrape, isLagging
 }
 
 // hasRoomInScrape reports whether the memory for a sample at the given time is already allocated.
+// Rejecting such a sample would only keep its scrape from completing.
 func (h *histogram) hasRoomInScrape(at int64) bool {
 	sc := h.scrapeAt(at)
 	return sc != nil && len(sc.samples) < cap(sc.samples)
