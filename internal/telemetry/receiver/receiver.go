@@ -83,6 +83,7 @@ func New(core *ingest.Ingester, cfg Config) *Receiver {
 		rc.backgroundTasks.Go(func() { rc.runRetirementLoop(ctx) })
 	}
 	cfg.Node.BeforeStepDown(rc.Drain)
+	cfg.Node.BeforeDelete(rc.prepareDelete)
 	return rc
 }
 
