@@ -238,6 +238,9 @@ type Layout struct {
 	Replica uint64
 	// IngestedSince is the time of the stream's baseline or last restart. Older points are late.
 	IngestedSince int64
+	// LastPointAt and Total are the time and the number of values of the checkpoint's point.
+	LastPointAt int64
+	Total       uint64
 }
 
 // LayoutOf returns the Layout recorded in a checkpoint. The result has bucket edges only if the
@@ -245,15 +248,16 @@ type Layout struct {
 func LayoutOf(checkpoint []byte) Layout {
 	_, body := Split(checkpoint)
 	s, _, _ := decodeScrapedState(body)
+	l := Layout{Replica: s.activeReplicaHash, IngestedSince: s.valuesIngestedSince, LastPointAt: s.lastPointAt, Total: s.lastHistogram.totalCount()}
 	if !s.lastHistogram.isExplicit() {
-		return Layout{Replica: s.activeReplicaHash, IngestedSince: s.valuesIngestedSince}
+		return l
 	}
 
-	edges := s.lastHistogram.layout
-	if len(edges) == 0 {
-		edges = s.lastHistogram.explicitBuckets.edges
+	l.Edges, l.HasSum = s.lastHistogram.layout, isKnown(s.lastHistogram.sum)
+	if len(l.Edges) == 0 {
+		l.Edges = s.lastHistogram.explicitBuckets.edges
 	}
-	return Layout{edges, isKnown(s.lastHistogram.sum), s.activeReplicaHash, s.valuesIngestedSince}
+	return l
 }
 
 // isIngestingNativeForm reports whether a scraped stream currently takes its values from the native

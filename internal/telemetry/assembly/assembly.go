@@ -302,7 +302,6 @@ func (a *Assembler) createHistogram(s *Series, firstSampleAt int64, stored store
 
 	h := &histogram{Series: *s, firstSampleAt: firstSampleAt, isGauge: a.orphanSums.takeGaugeMark(s)}
 	if stored.hasCheckpoint {
-		h.storedPointAt = stored.lastPointAt
 		h.initExpectedEdges(stored.Layout)
 	}
 	h.histogram, a.histogramsByID[h.id()] = h, h

@@ -148,7 +148,8 @@ type scrapeSample struct {
 // These edges may be incomplete, because some checkpoints omit an edge between two empty buckets. The
 // first scrape therefore still waits quietPeriod for further buckets.
 func (h *histogram) initExpectedEdges(stored stream.Layout) {
-	h.hasCheckpoint, h.ingestedSince = true, stored.IngestedSince
+	h.hasCheckpoint = true
+	h.ingestedSince, h.storedPointAt = stored.IngestedSince, stored.LastPointAt
 	if stored.HasSum {
 		h.expectedSeries = append(h.expectedSeries, bucketSeries{le: sumEdge})
 	}

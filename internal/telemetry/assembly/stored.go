@@ -32,7 +32,6 @@ type Stored struct {
 type storedStream struct {
 	stream.Layout // of the stream's own checkpoint
 	hasCheckpoint bool
-	lastPointAt   int64
 
 	// siblingReplica is the replica in a checkpoint of the same target and metric name, or 0.
 	siblingReplica uint64
@@ -103,7 +102,6 @@ func readStreams(unknown []*Series, store Store) (map[stream.Key]storedStream, e
 			s := storedStream{siblingReplica: l.Replica, isClassic: len(l.Edges) > 0 || l.HasSum}
 			if chunk[i] == key && checkpoint != nil {
 				s.Layout, s.hasCheckpoint = l, true
-				_, s.lastPointAt = stream.LastScrapeOf(checkpoint)
 			}
 			streams[key] = s
 		}

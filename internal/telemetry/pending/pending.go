@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -49,9 +50,19 @@ type Sample struct {
 	IsCount bool // the sample is from _count, and its Edge is +Inf
 }
 
-// HasBuckets reports whether the scrape has the count of a bucket, without which it adds no values.
-func (sc *Scrape) HasBuckets() bool {
-	return slices.ContainsFunc(sc.Samples, func(v Sample) bool { return !v.IsStale && !v.IsCount && !math.IsInf(v.Edge, -1) })
+// Total returns the number of values up to the scrape. It returns false if the scrape lacks a valid
+// total or all buckets, and so could add no values as it is.
+func (sc *Scrape) Total() (uint64, bool) {
+	isBucket := func(v Sample) bool { return !v.IsStale && !v.IsCount && !math.IsInf(v.Edge, -1) }
+	if !slices.ContainsFunc(sc.Samples, isBucket) {
+		return 0, false
+	}
+
+	last := sc.Samples[len(sc.Samples)-1]
+	if last.IsStale || !math.IsInf(last.Edge, 1) {
+		return 0, false
+	}
+	return intake.RoundCount(last.Value)
 }
 
 // Histogram holds the waiting scrapes of one Series.
