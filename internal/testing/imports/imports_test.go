@@ -116,7 +116,7 @@ func TestImports_TelemetryHasOnlyTheseUsers(t *testing.T) {
 
 		// They store checkpoints and bucket edges.
 		"raftfsm":                  "stream",
-		"raftfsm/internal/salvage": "stream",
+		"raftfsm/internal/salvage": "pending stream",
 		"storage":                  "intake layout pastdata stream",
 		"storage/internal/archive": "layout",
 		"storage/internal/marks":   "layout stream",

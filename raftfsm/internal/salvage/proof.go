@@ -65,6 +65,9 @@ func (s *Salvage) Prove(ctx context.Context, backup, tempDir string, progress fu
 	if c.deletes, err = findUnrecordedDeletes(own, cluster); err == nil {
 		err = c.run(ctx, own, cluster)
 	}
+	if err == nil {
+		err = findUnprovenScrapes(ctx, own, cluster, c.unproven)
+	}
 	if err != nil {
 		return Proof{}, fmt.Errorf("raftfsm: compare %s with the cluster: %w", s.dir, err)
 	}

@@ -64,6 +64,8 @@ func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 		data = codec.EncodeAcceptClock(e.ClockMs)
 	case storage.KindToken:
 		data = codec.EncodeToken(e.ClockMs, e.Token)
+	case storage.KindPending:
+		data = codec.EncodePending(e.ClockMs, e.WriterTerm, e.Pending)
 	}
 	if h.logs != nil {
 		h.unsynced = append(h.unsynced, &raft.Log{Index: e.Index, Term: 1, Type: raft.LogCommand, Data: data})
