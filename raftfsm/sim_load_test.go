@@ -107,6 +107,7 @@ func (s *sim) startLoad(load *sync.WaitGroup) (stop chan struct{}) {
 	start(1, s.quarantine)
 	start(1, s.verify)
 	start(1, s.disturbPods)
+	start(1, s.erase)
 	return stop
 }
 
@@ -230,6 +231,25 @@ func (s *sim) delete(rnd *rand.Rand, stop <-chan struct{}) {
 			s.fail("delete at %s: %w", n.ID(), err)
 		}
 		cancel()
+	}
+}
+
+// erase repeatedly erases the unused names, which the deletes of simDeleted and of the retired pods leave behind.
+// Both return at any time.
+func (s *sim) erase(rnd *rand.Rand, stop <-chan struct{}) {
+	for s.rest(rnd, simRetiredGap, stop) {
+		n := s.randomNode(rnd)
+		if n == nil {
+			continue
+		}
+
+		ctx, cancel := context.WithTimeout(context.Background(), s.scale(time.Second))
+		erased, err := n.EraseUnusedNames(ctx)
+		cancel()
+		if err != nil && !simWriteMayFail(err) {
+			s.fail("erase names at %s: %w", n.ID(), err)
+		}
+		s.erasures.Add(int64(erased.LabelSets + erased.Nodes))
 	}
 }
 

@@ -48,7 +48,7 @@ func (db *DB) EraseUnusedNames(ctx context.Context, commit CommitErase) (ErasedN
 		return len(slices.DeleteFunc(slices.Clone(metrics), unused.shadowsOfListed.Has))
 	}
 
-	for unused.metrics.Count+unused.nodes.Count > 0 {
+	for isDue := unused.hasStaleRecords; isDue || unused.metrics.Count+unused.nodes.Count > 0; isDue = false {
 		candidates := erasure.Names{Metrics: takeNumbers(&unused.metrics, db.maxErasedNames), Nodes: takeNumbers(&unused.nodes, db.maxErasedNames)}
 		erased, err := db.eraseUntouched(ctx, candidates, touched, commit)
 		if err != nil {

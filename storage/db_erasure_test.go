@@ -309,6 +309,37 @@ func TestErasure_LeavesNoText(t *testing.T) {
 	}
 }
 
+func TestErasure_TakesNamesOutOfLaterCommands(t *testing.T) {
+	for _, repeat := range []func(*erasureDB){
+		func(db *erasureDB) { db.deleteLastMinute("lat", "secret", "other") },
+		func(db *erasureDB) {
+			db.quarantine(false, `lat{user="secret"}`)
+			db.quarantine(true, "lat{*}", "*")
+		},
+		func(db *erasureDB) {
+			db.quarantine(false, "lat", "secret")
+			db.quarantine(true, "lat", "secret")
+		},
+	} {
+		db := newErasureDB(t)
+		db.write(`lat{user="secret"} secret`, "lat web", "other other")
+		db.delete(`lat{user="secret"}`)
+		db.sweep(nil)
+		repeat(db)
+		db.sweep(nil)
+		if tables := db.tablesWith(`secret"`); len(tables) > 0 || len(db.tablesWith("\x06secret")) > 0 {
+			t.Errorf("the secret is in %v, or in a list of nodes", tables)
+		}
+		db.checkFile()
+
+		entries := len(db.log)
+		db.sweep(nil)
+		if len(db.log) > entries {
+			t.Error("a sweep with nothing to do has logged an entry")
+		}
+	}
+}
+
 func TestErasure_ReturningLabelSetCountsFromZero(t *testing.T) {
 	db := newErasureDB(t)
 	db.writeGrid("lat", `user="secret"`)
@@ -366,7 +397,7 @@ func TestErasure_StopsIfTheFileIsReplaced(t *testing.T) {
 		if err := db.Replace(streamTo(t, db.DB)); err != nil {
 			t.Fatal(err)
 		}
-		if names := choose(); names.Len() > 0 {
+		if names := choose(); len(names.Metrics)+len(names.Nodes) > 0 {
 			t.Errorf("the entry has the names %v", names)
 		}
 		return Applied, nil

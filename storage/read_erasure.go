@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -29,6 +30,9 @@ type unusedNames struct {
 	// shadowsOfListed holds the shadows among the metrics whose label set is listed itself, and so counts only once.
 	shadowsOfListed rows.NodeSet
 	kept            KeptNames
+	// hasStaleRecords means that a past delete or ended quarantine has a name which the catalogue has not, for example
+	// because the command came after the name was erased.
+	hasStaleRecords bool
 }
 
 // nameScanner finds the metrics and nodes of a state file that have no values, and no live spans except deleted ones.
@@ -48,7 +52,7 @@ func (v *view) findUnusedNames(ctx context.Context) (*unusedNames, error) {
 	s := &nameScanner{view: v, ctx: ctx, deletes: newDeleteIndex(v.snapshotState.pastDeletes)}
 	s.activeRules = v.snapshotState.quarantineRules.compile(v.cluster.Format)
 
-	for _, step := range []func() error{s.scanValues, s.scanLiveSpans, s.chooseMetrics, s.chooseNodes, s.countKeptNodes} {
+	for _, step := range []func() error{s.scanValues, s.scanLiveSpans, s.chooseMetrics, s.chooseNodes, s.countKeptNodes, s.findStaleRecords} {
 		if err := v.guard(step); err != nil {
 			return nil, err
 		}
@@ -216,6 +220,58 @@ func (s *nameScanner) countKeptNodes() error {
 	}
 	s.unused.kept.NodesWithValues = kept.Count
 	return nil
+}
+
+func (s *nameScanner) findStaleRecords() error {
+	for _, d := range s.snapshotState.pastDeletes {
+		unknown, err := s.findUnknownNodes(d.Nodes)
+		if err != nil {
+			return err
+		}
+		s.unused.hasStaleRecords = s.unused.hasStaleRecords || len(unknown) > 0
+	}
+
+	for _, r := range s.snapshotState.quarantineRules {
+		isStale, err := s.isStaleRule(s.ctx, &r)
+		if err != nil {
+			return err
+		}
+		s.unused.hasStaleRecords = s.unused.hasStaleRecords || isStale
+	}
+	return nil
+}
+
+// findUnknownNodes returns the IDs that some patterns spell out, and that neither are tokens nor belong to a node.
+func (v *view) findUnknownNodes(patterns []string) (unknown []string, _ error) {
+	for _, pattern := range patterns {
+		id, isLiteral := erasure.LiteralNode(pattern)
+		if !isLiteral || erasure.HasToken(id) {
+			continue
+		}
+
+		numbers, err := v.lookUpNodes(id)
+		if err != nil {
+			return nil, err
+		}
+		if len(numbers) == 0 {
+			unknown = append(unknown, id)
+		}
+	}
+	return unknown, nil
+}
+
+// isStaleRule reports whether a quarantine or release has ended, and either selects no metric or names an unknown node.
+func (v *view) isStaleRule(ctx context.Context, r *Ruling) (bool, error) {
+	if r.isActive() {
+		return false, nil
+	}
+	unknown, err := v.findUnknownNodes(r.Nodes)
+	if err != nil || len(unknown) > 0 {
+		return len(unknown) > 0, err
+	}
+
+	hasMetric, err := wasFound(v.eachOfSelector(ctx, parseSelector(window.Metric(r.Metric)), stopAtFirst, "", rows.ShadowMark))
+	return !hasMetric, err
 }
 
 // namesLabels reports whether a selector has a label or a condition.

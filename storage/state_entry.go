@@ -77,7 +77,7 @@ const (
 	KindPending Kind = 16
 	// KindErase erases the names in Entry.Erased; see DB.EraseUnusedNames. Its outcome is Moved, and it erases nothing,
 	// unless Entry.WriterTerm is the entry's term and no delete, quarantine or release is unfinished. An entry that
-	// erases names does not advance the log clock. It needs ClusterFormat10.
+	// takes effect does not advance the log clock. It needs ClusterFormat10.
 	KindErase Kind = 17
 )
 

@@ -40,19 +40,14 @@ func (t *touchedNames) addNode(number uint32) {
 	}
 }
 
-// eraseStatus returns Applied if an entry of KindErase may take effect now, and otherwise Moved.
-func (sm *stateMachine) eraseStatus(e *Entry) Status {
-	// Another leader may have written to the names since the scan. And the steps of a command may still list them.
-	if e.WriterTerm != e.Term || len(sm.appliedState.unfinishedRemovals) > 0 {
-		return Moved
-	}
-	return Applied
-}
-
-// erasesNames reports whether an entry must be applied to the file, by DB.applyErase.
+// erasesNames reports whether the next entry is of KindErase and takes effect, which DB.applyErase then gives it.
 func (sm *stateMachine) erasesNames(e *Entry) bool {
-	return e.Kind == KindErase && e.Index > sm.appliedState.index && sm.checkEntry(e) == nil && sm.eraseStatus(e) == Applied &&
-		e.Erased.Len() > 0
+	if e.Kind != KindErase || e.Index <= sm.appliedState.index || sm.checkEntry(e) != nil {
+		return false
+	}
+
+	// Another leader may have written to the names since the scan. And the steps of a command may still list them.
+	return e.WriterTerm == e.Term && len(sm.appliedState.unfinishedRemovals) == 0
 }
 
 // HasTokens reports whether a recorded delete has tokens in place of erased names; see erasure.Dictionary.

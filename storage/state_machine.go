@@ -117,8 +117,8 @@ func (sm *stateMachine) applyEntry(e *Entry) ([]commandResult, error) {
 		sm.applyRemovalStep(e.RemovalStep, e.Index)
 	case KindPending:
 		results = append(sm.reuseResults(0), sm.applyPendingRecord(e))
-	case KindErase: // it erases nothing; see erasesNames
-		results = []commandResult{{status: sm.eraseStatus(e)}}
+	case KindErase: // one that takes effect does not get here; see erasesNames
+		results = []commandResult{{status: Moved}}
 	case KindBatches:
 		sm.removeBeforeWrite(e.Index)
 		results = sm.reuseResults(len(e.Batches))

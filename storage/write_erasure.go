@@ -147,23 +147,12 @@ func (x *eraser) sortedFamilies() []*erasedFamily {
 	return lists.Map(slices.Sorted(maps.Keys(x.families)), func(name string) *erasedFamily { return x.families[name] })
 }
 
-// eachMetricOf visits all metrics of a name, or all its shadows, until visit returns errFound. Unlike familyReader.each,
-// it omits none for lack of data, because members differ in their time bounds.
+// eachMetricOf visits all metrics of a name, or all its shadows, until visit returns errFound.
 func (x *eraser) eachMetricOf(name string, visit visitSets) error {
 	r, err := x.view.readFamily(context.Background(), name, seesAllMetrics)
-	if err != nil {
-		return err
+	if err == nil {
+		_, err = wasFound(r.each(anyTime, visit))
 	}
-
-	all := new(rows.NodeSet)
-	for position := range r.resident.count() {
-		all.Add(uint32(position))
-	}
-	if err = r.visitVisible(r.resident, all, visit); err == nil {
-		err = r.eachChunk(anyTime, nil, visit)
-	}
-
-	_, err = wasFound(err)
 	return err
 }
 

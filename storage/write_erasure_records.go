@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"strings"
@@ -25,7 +26,16 @@ const maxExpandedValues = 128
 
 func (x *eraser) eraseInRecords() error {
 	s := &x.newState
-	s.quarantineRules = slices.DeleteFunc(slices.Clone(s.quarantineRules), func(r Ruling) bool { return !r.isActive() && x.concerns(&r.Deletion) })
+	s.quarantineRules = nil
+	for _, r := range x.fileState.quarantineRules {
+		isStale, err := x.view.isStaleRule(context.Background(), &r)
+		if err != nil {
+			return err
+		}
+		if r.isActive() || !isStale && !x.concerns(&r.Deletion) {
+			s.quarantineRules = append(s.quarantineRules, r)
+		}
+	}
 
 	// The values of a span may still be on their way, so it cannot be dropped.
 	s.coarseSpans = slices.Clone(s.coarseSpans)
@@ -36,8 +46,17 @@ func (x *eraser) eraseInRecords() error {
 	}
 	s.coarseSpans = s.coarseSpans.coalesce(0)
 
+	// Members may differ in their history, so no other record may depend on the texts that it adds.
 	var history deleteHistory
 	for _, d := range s.pastDeletes {
+		unknown, err := x.view.findUnknownNodes(d.Nodes)
+		if err != nil {
+			return err
+		}
+		for _, id := range unknown {
+			x.texts[id] = true
+		}
+
 		selectors, err := x.expandSelector(d.Metric)
 		if err != nil {
 			return err

@@ -14,9 +14,6 @@ const MaxNames = 1 << 15
 // Names lists the metrics and nodes whose names an entry erases, by ascending number.
 type Names struct{ Metrics, Nodes []uint32 }
 
-// Len returns the number of metrics and nodes.
-func (n Names) Len() int { return len(n.Metrics) + len(n.Nodes) }
-
 // Append appends
 //
 //	metrics . nodes        see removalstep.AppendNumbers
