@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -44,6 +45,9 @@ func (n *Node) EraseUnusedNames(ctx context.Context) (Erasure, error) {
 		defer func() { lastTook = time.Since(began) }()
 		return n.commitErase(ctx, term, choose)
 	})
+	if errors.Is(err, storage.ErrSweepInterrupted) {
+		err = fmt.Errorf("%w: %w", ErrNoLeader, err)
+	}
 	if err != nil {
 		return Erasure{}, err
 	}

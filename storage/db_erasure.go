@@ -21,7 +21,8 @@ type ErasedNames struct {
 // the entry's names when this DB has applied all entries that will precede it.
 type CommitErase func(choose func() erasure.Names) (Status, error)
 
-var errSweepInterrupted = errors.New("storage: the state file was replaced while names were being erased; repeat the command")
+// ErrSweepInterrupted means that EraseUnusedNames cannot tell which names were written since its scan. It can be repeated.
+var ErrSweepInterrupted = errors.New("storage: the state file was replaced while names were being erased")
 
 // EraseUnusedNames finds the label sets and nodes whose values have all been deleted, and passes them to commit. It
 // omits those that an entry writes meanwhile. The leader calls it. It waits for unfinished deletes, and reads the
@@ -119,7 +120,7 @@ func (db *DB) eraseUntouched(ctx context.Context, candidates erasure.Names, touc
 		case err != nil:
 			return erasure.Names{}, err
 		case !isWatched:
-			return erasure.Names{}, errSweepInterrupted
+			return erasure.Names{}, ErrSweepInterrupted
 		case status == Applied:
 			return chosen, nil
 		}

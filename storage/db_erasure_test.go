@@ -402,8 +402,8 @@ func TestErasure_StopsIfTheFileIsReplaced(t *testing.T) {
 		}
 		return Applied, nil
 	})
-	if !errors.Is(err, errSweepInterrupted) {
-		t.Errorf("EraseUnusedNames: %v, want %v", err, errSweepInterrupted)
+	if !errors.Is(err, ErrSweepInterrupted) {
+		t.Errorf("EraseUnusedNames: %v, want %v", err, ErrSweepInterrupted)
 	}
 }
 

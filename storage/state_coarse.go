@@ -36,6 +36,9 @@ func (c *Coarse) Check() error {
 	return nil
 }
 
+// AppliesTo reports whether the span applies to a metric name.
+func (c *Coarse) AppliesTo(name string) bool { return c.Name == "" || erasure.StandsFor(c.Name, name) }
+
 // splitsBucket reports whether t lies strictly inside one of the coarse buckets.
 func (c *Coarse) splitsBucket(t int64) bool {
 	return c.Span.From < t && t < c.Span.To && c.Width.Floor(t) != t
@@ -53,8 +56,7 @@ type coarseSpanList []Coarse
 
 // forName returns the coarse spans that apply to a metric name.
 func (l coarseSpanList) forName(name string) coarseSpanList {
-	token := erasure.Token(name)
-	return slices.DeleteFunc(slices.Clone(l), func(c Coarse) bool { return c.Name != "" && c.Name != name && c.Name != token })
+	return slices.DeleteFunc(slices.Clone(l), func(c Coarse) bool { return !c.AppliesTo(name) })
 }
 
 // covers reports whether an element of the list already includes c.

@@ -115,10 +115,8 @@ func (s *state) listExclusions(name string) (list []Quarantine) {
 			list = append(list, r.Quarantine)
 		}
 	}
-
-	token := erasure.Token(name)
 	for _, d := range s.pastDeletes {
-		if stored := window.Metric(d.Metric).Name(); (stored == name || stored == token) && !isEarlierTime(d) {
+		if erasure.StandsFor(window.Metric(d.Metric).Name(), name) && !isEarlierTime(d) {
 			list = append(list, Quarantine{Deletion: d})
 		}
 	}

@@ -133,15 +133,13 @@ func (f *erasedFamily) valuesSpelledBy(c window.Condition) (values []string) {
 // expression for an erased value.
 func (x *eraser) expandSelector(text string) ([]string, error) {
 	sel := parseSelector(window.Metric(text))
-	f := x.families[sel.Name()]
-	if erasure.HasToken(sel.Name()) { // the name has returned since it was erased
-		for name, other := range x.families {
-			if erasure.Token(name) == sel.Name() {
-				f = other
-			}
+	var f *erasedFamily
+	for name, candidate := range x.families {
+		if isOpen(sel) && erasure.StandsFor(sel.Name(), name) { // an erased name may have returned
+			f = candidate
 		}
 	}
-	if f == nil || !isOpen(sel) {
+	if f == nil {
 		return []string{text}, nil
 	}
 

@@ -22,6 +22,11 @@ func Token(text string) string {
 	return tokenPrefix + hex.EncodeToString(sum[:8])
 }
 
+// StandsFor reports whether a stored text is the given one, or its token.
+func StandsFor(stored, text string) bool {
+	return stored == text || strings.HasPrefix(stored, tokenPrefix) && stored == Token(text)
+}
+
 // HasToken reports whether any of the selectors or node patterns contains a token.
 func HasToken(texts ...string) bool { return slices.ContainsFunc(texts, tokenPattern.MatchString) }
 

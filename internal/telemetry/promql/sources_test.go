@@ -21,6 +21,7 @@ import (
 	promstorage "github.com/prometheus/prometheus/storage"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql/coverage"
@@ -321,6 +322,30 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 					s.want(totalRate, instant(900), "{} 200")
 				}
 			})
+		})
+	}
+}
+
+func TestSources_ErasedNamesAreNoGap(t *testing.T) {
+	all := window.Span{From: window.MinTime, To: window.MaxTime}
+	for want, d := range map[string]storage.Deletion{"{} 1": {Metric: shop, Nodes: []string{"bad"}, Span: all}, "": {Metric: shop, Span: all}} {
+		withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
+			for _, node := range []string{"a", "bad"} {
+				s.scrape(shop, node, longAgo, 1000)
+				s.receive(shop, node, 0, present)
+			}
+			s.want(totalRate, instant(600), "{} 2")
+			s.apply(&storage.Entry{Kind: storage.KindDelete, Deletion: &d})
+			erased, err := s.db.EraseUnusedNames(context.Background(), func(choose func() erasure.Names) (storage.Status, error) {
+				s.apply(&storage.Entry{Kind: storage.KindErase, WriterTerm: 1, Erased: choose()})
+				return storage.Applied, nil
+			})
+			if err != nil || erased.Nodes == 0 {
+				t.Fatalf("EraseUnusedNames = %+v, %v", erased, err)
+			}
+
+			s.wantNoted(totalRate, instant(600), want, "deleted or quarantined")
+			s.want(totalRate, instant(-600), "{} 200")
 		})
 	}
 }

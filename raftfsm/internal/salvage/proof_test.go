@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -82,6 +83,13 @@ var allOfM = storage.Deletion{Metric: "m", Span: window.Span{From: window.MinTim
 
 func (w *proofWorld) delete(h *clusterFork) {
 	h.apply(w.t, storage.Entry{Kind: storage.KindDelete, Deletion: &allOfM})
+}
+
+// deleteAndErase deletes m, and erases its name and that of its node.
+func (w *proofWorld) deleteAndErase(h *clusterFork) {
+	w.delete(h)
+	h.apply(w.t, storage.Entry{Kind: storage.KindFormat, Format: storage.ClusterFormat10})
+	h.apply(w.t, storage.Entry{Kind: storage.KindErase, WriterTerm: 1, Erased: erasure.Names{Metrics: []uint32{0}, Nodes: []uint32{0}}})
 }
 
 func (w *proofWorld) quarantine(h *clusterFork, release bool) {
@@ -251,6 +259,9 @@ func TestProve_FindsWhatRemains(t *testing.T) {
 	f("deleted in the cluster", "lacking 3", func(w *proofWorld) { w.delete(&w.now) })
 	f("a lost delete", "delete", func(w *proofWorld) { w.delete(&w.old); w.truncate() })
 	f("a lost delete before a salvaged batch", "delete", func(w *proofWorld) { w.delete(&w.old); w.add(&w.old, 4) })
+	f("erased in the cluster", "", func(w *proofWorld) { w.delete(&w.old); w.deleteAndErase(&w.now); w.add(&w.now, 7) })
+	f("erased in the directory", "", func(w *proofWorld) { w.deleteAndErase(&w.old); w.delete(&w.now); w.add(&w.now, 7) })
+	f("a lost delete of an erased name", "delete", func(w *proofWorld) { w.deleteAndErase(&w.old); w.truncate() })
 	f("a repeated delete", "", func(w *proofWorld) { w.delete(&w.old); w.wait(&w.now, time.Hour); w.delete(&w.now) })
 
 	f("quarantined in the cluster", "", func(w *proofWorld) { w.quarantine(&w.now, false) })

@@ -56,6 +56,8 @@ func (h *clusterFork) apply(t testing.TB, e storage.Entry) []storage.Outcome {
 		data = encodeMarked(t, e.ClockMs, e.Marked)
 	case storage.KindDelete, storage.KindQuarantine:
 		data = codec.EncodeRemoval(e.ClockMs, &e, commandid.None)
+	case storage.KindErase:
+		data = codec.EncodeErase(e.ClockMs, e.WriterTerm, e.Erased)
 	case storage.KindFormat:
 		data = codec.EncodeFormat(e.ClockMs, e.Format)
 	case storage.KindRetention:

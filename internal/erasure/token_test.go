@@ -1,0 +1,71 @@
+package erasure
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Stored records hold tokens, so they must never change.
+func TestToken_IsPinned(t *testing.T) {
+	if got, want := Token("abc"), "erased_ba7816bf8f01cfea"; got != want || !HasToken("m", `m{a="`+got+`"}`) || HasToken("erased_total") {
+		t.Errorf("Token(abc) = %s, want %s, which HasToken finds", got, want)
+	}
+}
+
+func TestReplaceInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
+	metrics := []window.Metric{"m", "n", `m{user="x"}`, `m{user="a\"b\\c"}`, `m{__res_job="x"}`, `m{__res_job="y",user="x"}`, `m{other="x",user="x"}`}
+	for _, selector := range []string{
+		"m", "m{*}", `m{user="x"}`, `m{user="x",*}`, `m{user!="x"}`, `m{user="a\"b\\c"}`, `m{user!="a\"b\\c"}`, `m{job="x"}`, `m{__res_job=""}`,
+		`m{__res_job="y",*}`, `m{user!=""}`, `m{user=~".",other!~".+"}`, `m{user=~""}`,
+	} {
+		original, err := window.ParseSelector(selector)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got := ReplaceInSelector(original.String(), func(text string) string { return text }); got != original.String() {
+			t.Errorf("ReplaceInSelector(%s) without a change = %s", selector, got)
+		}
+
+		hidden := ReplaceInSelector(original.String(), Token)
+		if strings.ContainsAny(hidden, "mxy") || strings.Contains(hidden, "user") {
+			t.Errorf("ReplaceInSelector(%s) = %s, which has a plain text", selector, hidden)
+		}
+		for _, m := range metrics {
+			texts := make(Dictionary)
+			texts.AddMetric(m)
+			revealed, err := window.ParseSelector(ReplaceInSelector(hidden, texts.Reveal))
+			if err != nil || revealed.Match(m) != original.Match(m) {
+				t.Errorf("%s is revealed as %s (%v), which differs for %s", selector, revealed, err, m)
+			}
+		}
+	}
+}
+
+func TestReplaceInSelector_WidensBeyondTheLimits(t *testing.T) {
+	var conditions []string
+	for i := range window.MaxLabels {
+		conditions = append(conditions, fmt.Sprintf(`l%d="v"`, i))
+	}
+	lengthen := func(text string) string { return strings.ReplaceAll(text, "v", strings.Repeat("v", 100)) }
+	if got := ReplaceInSelector(JoinSelector("m", conditions), lengthen); got != "m{*}" {
+		t.Errorf("ReplaceInSelector = %.40s, want m{*}", got)
+	}
+}
+
+func TestReplaceInNodes_ReplacesOnlyLiterals(t *testing.T) {
+	patterns := []string{`w\[1\]`, "web-*"}
+	hidden := ReplaceInNodes(patterns, Token)
+	if want := []string{Token("w[1]"), "web-*"}; !slices.Equal(hidden, want) {
+		t.Errorf("ReplaceInNodes = %q, want %q", hidden, want)
+	}
+
+	texts := make(Dictionary)
+	texts.Add("w[1]")
+	if id, ok := LiteralNode(ReplaceInNodes(hidden, texts.Reveal)[0]); id != "w[1]" || !ok {
+		t.Errorf("the revealed pattern names %q, %v; want w[1]", id, ok)
+	}
+}
