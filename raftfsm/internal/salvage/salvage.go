@@ -159,7 +159,7 @@ func (s *Salvage) recordUnreadable(err error) {
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
 	for _, c := range s.coarseValueSpans {
-		if (c.Name == "" || c.Name == name) && c.Span.Contains(start) && c.Width.Floor(start) == start {
+		if c.AppliesTo(name) && c.Span.Contains(start) && c.Width.Floor(start) == start {
 			w = max(w, c.Width)
 		}
 	}
