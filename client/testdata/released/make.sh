@@ -5,6 +5,7 @@
 # span and an OTLP stream. Builds with version 3 add histograms with explicit buckets, in enough
 # label sets for totals. Builds with version 4 add a stream whose checkpoint holds a jump.
 # Builds with version 5 add an archive of past label sets and nodes, and retention rules.
+# Builds with version 7 add an erased label set and node, and the pending samples of a classic histogram.
 set -eu
 dmt=$(realpath "$1")
 out=$(realpath -m "$2")
@@ -119,6 +120,17 @@ if "$dmt" explain --help >/dev/null 2>&1; then
 	total 5 90300 >after-jump.json
 	echo '{"metric":"jump"}' >>queries
 	extras="$extras after-jump.json"
+fi
+if "$dmt" status | grep -q '^format  *[1-9][0-9]'; then
+	"$dmt" add 'size{kind="erased"}' 1000 2000 --node erased
+	"$dmt" delete 'size{kind="erased"}' --yes
+	"$dmt" compact
+	echo '{"metric":"size{*}","by":"node"}' >>queries
+
+	# A remote write request with two scrapes of waiting_bucket. The second has 8 values, and lacks the edge le="1".
+	request=3gHwSQpGChoKCF9fbmFtZV9fEg53YWl0aW5nX2J1Y2tldAoNCghpbnN0YW5jZRIBYQoHCgJsZRIBMRIQCQAAAAAAAAAAEIDC5L6gNApJrkgAAAoFSBAEK0luZu5LAF5LACAgQBCYt+W+oDQ=
+	echo "$request" | base64 -d | curl -fsS -H 'Content-Type: application/x-protobuf' -H 'Content-Encoding: snappy' \
+		-H "Authorization: Bearer $DMT_TOKEN" --data-binary @- "http://$DMT_ADDR/api/v1/write"
 fi
 answers backup.answers
 "$dmt" backup backup.db
