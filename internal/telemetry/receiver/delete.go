@@ -16,7 +16,7 @@ import (
 const overduePollInterval = 5 * time.Millisecond
 
 // prepareDelete extends a delete to the acknowledged values that are not stored yet. If the delete
-// then fails, some scrapes have been committed without waiting for all their buckets.
+// then fails, some scrapes have been committed without waiting for all their buckets, and held values are gone.
 func (rc *Receiver) prepareDelete(ctx context.Context, d *storage.Deletion) error {
 	selector, err := window.ParseSelector(d.Metric)
 	if err != nil {
@@ -34,6 +34,9 @@ func (rc *Receiver) prepareDelete(ctx context.Context, d *storage.Deletion) erro
 	session.MarkOverdue(func(s *assembly.Series) bool { return selector.Match(s.Metric) && nodes.Match(s.Node) }, d.Span)
 	if err := rc.commitOverdueScrapes(ctx, session); err != nil {
 		return fmt.Errorf("store the pending scrapes of %s: %w", d.Metric, err)
+	}
+	if err := rc.discardHeldValues(ctx, selector, nodes, d.Span); err != nil {
+		return fmt.Errorf("discard the held values of %s: %w", d.Metric, err)
 	}
 
 	// The list also names the histograms whose scrapes have finished since its base.

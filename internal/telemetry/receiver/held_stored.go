@@ -79,15 +79,7 @@ func (rc *Receiver) adoptHeldValues(ctx context.Context, ledFor time.Duration) e
 }
 
 // discardHeldValues removes the held values that a delete selects, and with them the names of their series.
-func (rc *Receiver) discardHeldValues(ctx context.Context, d *storage.Deletion) error {
-	selector, err := window.ParseSelector(d.Metric)
-	if err != nil {
-		return err
-	}
-	nodes, err := window.CompileNodes(d.Nodes)
-	if err != nil {
-		return err
-	}
+func (rc *Receiver) discardHeldValues(ctx context.Context, selector window.Selector, nodes window.NodeMatcher, span window.Span) error {
 	cluster, _ := rc.Node.Store().Cluster()
 
 	// A first point of a stream that has long been silent is as good as refuted. It would keep its names for days, so
@@ -101,7 +93,7 @@ func (rc *Receiver) discardHeldValues(ctx context.Context, d *storage.Deletion) 
 
 	isSelected := func(h *storedHolder) bool {
 		start := cluster.Tiers.Base().Floor((h.recheck.At - 1) / int64(time.Second))
-		return (d.Span.Contains(start) || isAbandoned[h.mark.Key]) && selector.Match(h.recheck.Metric) && nodes.Match(h.recheck.Node)
+		return (span.Contains(start) || isAbandoned[h.mark.Key]) && selector.Match(h.recheck.Metric) && nodes.Match(h.recheck.Node)
 	}
 
 	// A point may change a checkpoint after it is read. Then it is read again.
@@ -120,6 +112,9 @@ func (rc *Receiver) discardHeldValues(ctx context.Context, d *storage.Deletion) 
 		})
 		if err != nil {
 			return err
+		}
+		if len(writes) == 0 {
+			continue
 		}
 
 		outcomes, err := rc.Node.IngestMarked(ctx, writes)
