@@ -100,6 +100,18 @@ func TestRestore_RemembersAPartialFirstScrape(t *testing.T) {
 	f.wantCounted(0)
 }
 
+// A label set of the target's first scrape has old values, although that scrape of it was discarded.
+func TestRestore_RemembersADiscardedFirstScrape(t *testing.T) {
+	f := newCrashFixture(t)
+	f.send(labelSet(0), 0, "1=9 inf=9")
+	f.send(labelSet(1), 0, "1=0.5 inf=3")
+	f.wait(quietPeriod)
+	f.send(labelSet(1), 1, "inf=3")
+	f.crash()
+	f.send(labelSet(1), 1, "1=1")
+	f.wantCounted(0)
+}
+
 func TestRestore_RemembersConflicts(t *testing.T) {
 	f := newCrashFixture(t)
 	f.send(labelSet(0), 0, "1=9 inf=9")
@@ -112,6 +124,15 @@ func TestRestore_RemembersConflicts(t *testing.T) {
 	f.crash()
 	f.wait(quietPeriod)
 	f.wantPoints("1:[1][5 495]!")
+}
+
+func TestRestore_PrefersTheInfBucketToCount(t *testing.T) {
+	f := newCrashFixture(t)
+	f.send(labelSet(0), 0, "1=1 count=3")
+	f.send(labelSet(0), 0, "inf=2")
+	f.crash()
+	f.wait(quietPeriod)
+	f.wantPoints("0:[1][1 1]")
 }
 
 func TestRestore_KeepsTheStartTime(t *testing.T) {
@@ -183,10 +204,21 @@ func TestAssembler_LogsASumOnlyIfItsNameHasBuckets(t *testing.T) {
 func TestAssembler_WaitsForTheFirstBucket(t *testing.T) {
 	f := newCrashFixture(t)
 	f.send(labelSet(0), 0, "1=0 inf=0")
+	f.wait(quietPeriod)
+	f.crash() // this leader knows of no +Inf bucket, which would show the lag too
 	f.send(labelSet(1), 1, "count=3")
 	f.wait(time.Minute)
 	f.send(labelSet(1), 1, "1=3 inf=3")
 	f.wantCounted(3)
+}
+
+// The buckets of one label set may never arrive, so it is no sign of a lagging shard.
+func TestAssembler_DelaysNoHistogramForALoneCount(t *testing.T) {
+	f := newCrashFixture(t)
+	f.send(labelSet(0), 0, "1=0 inf=0")
+	f.send(labelSet(1), 0, "count=3")
+	f.wait(quietPeriod)
+	f.wantPoints("0:[1][0 0]")
 }
 
 // Package stream must know a target before it gets a metric name that has appeared in a later scrape.

@@ -3,10 +3,13 @@ package pending
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
 	"time"
+
+	"github.com/klauspost/compress/snappy"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
@@ -32,11 +35,28 @@ func (l *List) Histograms() []*Histogram {
 // Apply replays the next record, and retains none of its memory. After an error, l holds the items
 // before the invalid one.
 func (l *List) Apply(record []byte) error {
-	r := &reader{Reader: binread.Reader{Rest: record}}
-	if v := r.Byte("version"); v != version {
-		r.Fail("unknown version %d", v)
+	items, err := decompress(record)
+	if err == nil {
+		err = l.applyItems(items)
 	}
+	if err != nil {
+		return fmt.Errorf("decode a record of pending samples: %w", err)
+	}
+	return nil
+}
 
+func decompress(record []byte) ([]byte, error) {
+	if len(record) == 0 || record[0] != version {
+		return nil, errors.New("unknown version")
+	}
+	if size := Size(record); size > maxRecordBytes {
+		return nil, fmt.Errorf("%d bytes exceed the limit of %d", size, maxRecordBytes)
+	}
+	return snappy.Decode(nil, record[1:])
+}
+
+func (l *List) applyItems(items []byte) error {
+	r := &reader{Reader: binread.Reader{Rest: items}}
 	var number int64
 	for len(r.Rest) > 0 {
 		header := r.Uvarint("item")
@@ -52,11 +72,7 @@ func (l *List) Apply(record []byte) error {
 			l.histograms[number-1].applyItem(kind, r)
 		}
 	}
-
-	if r.Err != nil {
-		return fmt.Errorf("decode a record of pending samples: %w", r.Err)
-	}
-	return nil
+	return r.Err
 }
 
 func (l *List) addSeries(r *reader) {

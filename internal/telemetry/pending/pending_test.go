@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/klauspost/compress/snappy"
+
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
@@ -32,9 +34,8 @@ func fold(t *testing.T, records [][]byte) []*Histogram {
 	return l.Histograms()
 }
 
-// pinnedRecord has an item of each kind.
-var pinnedRecord = strings.Join([]string{
-	"01",
+// pinnedItems has an item of each kind.
+var pinnedItems = strings.Join([]string{
 	"10" + "01020000000000000000000000000000" + "0000000000000003" + "00000004" + "0000000000000005" + "01" + "036c6174" + "0161",
 	"01" + "d10f" + "01" + "00",
 	"02" + "01" + "13" + "c801" + "4000000000000000" +
@@ -58,8 +59,9 @@ func TestWriter_PinsTheRecord(t *testing.T) {
 	w.DropScrapes(n, 0)
 
 	records := w.TakeRecords()
-	if got := hex.EncodeToString(records[0]); got != pinnedRecord {
-		t.Errorf("record = %s, want %s", got, pinnedRecord)
+	items, err := snappy.Decode(nil, records[0][1:])
+	if got := hex.EncodeToString(items); records[0][0] != 1 || got != pinnedItems {
+		t.Errorf("version %d with the items %s, %v, want version 1 with %s", records[0][0], got, err, pinnedItems)
 	}
 	if left := fold(t, records); len(left) > 0 {
 		t.Errorf("Histograms = %v, want none", left)
@@ -100,18 +102,26 @@ func TestWriter_CutsLargeRecords(t *testing.T) {
 	}
 
 	records := w.TakeRecords()
-	if got := fold(t, records); len(got) != numSeries || len(records[0]) > recordBytes+100 {
-		t.Errorf("%d histograms, and a first record of %d bytes, want %d and about %d", len(got), len(records[0]), numSeries, recordBytes)
+	if got := fold(t, records); len(got) != numSeries || Size(records[0]) > recordBytes+100 {
+		t.Errorf("%d histograms, and a first record of %d bytes, want %d and about %d", len(got), Size(records[0]), numSeries, recordBytes)
 	}
 }
 
-// FuzzList checks that the result of any record can be written again without a change.
-func FuzzList(f *testing.F) {
-	record, _ := hex.DecodeString(pinnedRecord) // TestWriter_PinsTheRecord checks the text
-	for n := range record {
-		f.Add(record[:n])
+func TestList_RejectsInvalidRecords(t *testing.T) {
+	for _, record := range [][]byte{nil, {2, 0}, {version}, {version, 5, 0}, {version, 0xff, 0xff, 0xff, 0x7f}} {
+		if err := new(List).Apply(record); err == nil {
+			t.Errorf("Apply(%x) = nil, want an error", record)
+		}
 	}
-	f.Add([]byte{version, 0x14})
+}
+
+// FuzzList checks that the result of any items can be written again without a change.
+func FuzzList(f *testing.F) {
+	items, _ := hex.DecodeString(pinnedItems) // TestWriter_PinsTheRecord checks the text
+	for n := range items {
+		f.Add(items[:n])
+	}
+	f.Add([]byte{0x14})
 
 	rewrite := func(histograms []*Histogram) [][]byte {
 		var w Writer
@@ -124,9 +134,9 @@ func FuzzList(f *testing.F) {
 		}
 		return w.TakeRecords()
 	}
-	f.Fuzz(func(t *testing.T, record []byte) {
+	f.Fuzz(func(t *testing.T, items []byte) {
 		var l List
-		_ = l.Apply(record) // the items before an error must be valid too
+		_ = l.applyItems(items) // the items before an error must be valid too
 		first := rewrite(l.Histograms())
 		if second := rewrite(fold(t, first)); !reflect.DeepEqual(first, second) {
 			t.Errorf("the records %x become %x", first, second)

@@ -5,12 +5,15 @@ import (
 	"math"
 	"time"
 
+	"github.com/klauspost/compress/s2"
+	"github.com/klauspost/compress/snappy"
+
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// A record is a version byte and a sequence of items. Numbers without a size are uvarints, fixed
-// sizes are big-endian, and a text follows its length.
+// A record is a version byte and a Snappy block, which holds a sequence of items. Numbers without a
+// size are uvarints, fixed sizes are big-endian, and a text follows its length.
 //
 //	item       zigzag(number - previous number) << 3 | kind, and then by kind:
 //	0 series   key 16 | sender 8 | group 4 | replica 8 | ownsSeries 1 | metric | node
@@ -63,9 +66,14 @@ const (
 // maxExactCount is the largest count in countForm. A float64 holds every integer up to it.
 const maxExactCount = 1 << 53
 
-// recordBytes is the size from which a record takes no further item. Larger records delay other
-// writes, and smaller ones cost more rounds of Raft.
-const recordBytes = 256 << 10
+const (
+	// recordBytes is the size of the items from which a record takes no more. Larger records delay
+	// other writes, and smaller ones cost more rounds of Raft.
+	recordBytes = 256 << 10
+
+	// maxRecordBytes leaves room for a last item, of which the largest scrape takes under 100 KiB.
+	maxRecordBytes = 2 * recordBytes
+)
 
 // Number identifies a series within one base and its tail. It is positive.
 type Number int64
@@ -76,7 +84,7 @@ type Writer struct {
 	records   [][]byte // complete, but not yet taken
 
 	// These fields describe the current record.
-	record         []byte
+	items          []byte
 	previousNumber Number
 	previousMs     int64
 	edgeIndexes    map[uint64]uint64 // by the bits of the edge
@@ -87,13 +95,13 @@ func (w *Writer) AddSeries(s *Series) Number {
 	w.numSeries++
 	w.beginItem(seriesItem, w.numSeries)
 
-	w.record = append(w.record, s.Stream.Key[:]...)
-	w.record = binary.BigEndian.AppendUint64(w.record, s.Stream.Sender.ID)
-	w.record = binary.BigEndian.AppendUint32(w.record, s.Stream.Group)
-	w.record = binary.BigEndian.AppendUint64(w.record, s.Replica)
+	w.items = append(w.items, s.Stream.Key[:]...)
+	w.items = binary.BigEndian.AppendUint64(w.items, s.Stream.Sender.ID)
+	w.items = binary.BigEndian.AppendUint32(w.items, s.Stream.Group)
+	w.items = binary.BigEndian.AppendUint64(w.items, s.Replica)
 	w.appendBool(s.Stream.OwnsSeries)
-	w.record = binread.AppendBytes(w.record, string(s.Metric))
-	w.record = binread.AppendBytes(w.record, s.Node)
+	w.items = binread.AppendBytes(w.items, string(s.Metric))
+	w.items = binread.AppendBytes(w.items, s.Node)
 	return w.numSeries
 }
 
@@ -118,7 +126,7 @@ func (w *Writer) AddScrape(n Number, sc *Scrape) {
 	if sc.HasDisagreement {
 		header |= hasDisagreementFlag
 	}
-	w.record = binary.AppendUvarint(w.record, header)
+	w.items = binary.AppendUvarint(w.items, header)
 	if sc.Start != 0 {
 		w.appendTime(sc.Start)
 	}
@@ -133,7 +141,7 @@ func (w *Writer) AddScrape(n Number, sc *Scrape) {
 			w.appendEdge(v, staleForm)
 		case v.Value >= 0 && v.Value <= maxExactCount && v.Value == math.Trunc(v.Value):
 			w.appendEdge(v, countForm)
-			w.record = binary.AppendVarint(w.record, int64(v.Value)-previousCount)
+			w.items = binary.AppendVarint(w.items, int64(v.Value)-previousCount)
 			previousCount = int64(v.Value)
 		default:
 			w.appendEdge(v, floatForm)
@@ -155,7 +163,7 @@ func (w *Writer) DropScrapes(n Number, keepFrom int64) {
 // SetSibling sets an element of the Histogram.Siblings of a series.
 func (w *Writer) SetSibling(n Number, key stream.Key, at int64) {
 	w.beginItem(siblingItem, n)
-	w.record = append(w.record, key[:]...)
+	w.items = append(w.items, key[:]...)
 	w.appendTime(at)
 }
 
@@ -167,25 +175,30 @@ func (w *Writer) TakeRecords() [][]byte {
 	return records
 }
 
+// Size returns the size of a record's items. Unlike the compressed size, it bounds the memory of a List.
+func Size(record []byte) int {
+	n, _ := snappy.DecodedLen(record[min(1, len(record)):]) // an invalid record has no items
+	return n
+}
+
 func (w *Writer) endRecord() {
-	if w.record != nil {
-		w.records = append(w.records, w.record)
-		w.record = nil
+	if len(w.items) > 0 {
+		w.records = append(w.records, append([]byte{version}, s2.EncodeSnappy(nil, w.items)...))
+		w.items = w.items[:0]
 	}
 }
 
 func (w *Writer) beginItem(kind itemKind, n Number) {
-	if len(w.record) >= recordBytes {
+	if len(w.items) >= recordBytes {
 		w.endRecord()
 	}
-	if w.record == nil {
-		w.record = []byte{version}
+	if len(w.items) == 0 {
 		w.previousNumber = 0
 		w.previousMs = 0
 		w.edgeIndexes = make(map[uint64]uint64)
 	}
 
-	w.record = binary.AppendUvarint(w.record, zigzag(int64(n-w.previousNumber))<<kindBits|uint64(kind))
+	w.items = binary.AppendUvarint(w.items, zigzag(int64(n-w.previousNumber))<<kindBits|uint64(kind))
 	w.previousNumber = n
 }
 
@@ -201,7 +214,7 @@ func (w *Writer) appendEdge(v Sample, flags uint64) {
 		w.edgeIndexes[bits] = index
 	}
 
-	w.record = binary.AppendUvarint(w.record, index<<sampleFlagBits|flags)
+	w.items = binary.AppendUvarint(w.items, index<<sampleFlagBits|flags)
 	if !isKnown {
 		w.appendFloat(v.Edge)
 	}
@@ -210,22 +223,22 @@ func (w *Writer) appendEdge(v Sample, flags uint64) {
 func (w *Writer) appendTime(at int64) {
 	ms := at / int64(time.Millisecond)
 	if ms == 0 {
-		w.record = append(w.record, 0)
+		w.items = append(w.items, 0)
 		return
 	}
-	w.record = binary.AppendUvarint(w.record, 1+zigzag(ms-w.previousMs))
+	w.items = binary.AppendUvarint(w.items, 1+zigzag(ms-w.previousMs))
 	w.previousMs = ms
 }
 
 func (w *Writer) appendFloat(v float64) {
-	w.record = binary.BigEndian.AppendUint64(w.record, math.Float64bits(v))
+	w.items = binary.BigEndian.AppendUint64(w.items, math.Float64bits(v))
 }
 
 func (w *Writer) appendBool(v bool) {
 	if v {
-		w.record = append(w.record, 1)
+		w.items = append(w.items, 1)
 	} else {
-		w.record = append(w.record, 0)
+		w.items = append(w.items, 0)
 	}
 }
 

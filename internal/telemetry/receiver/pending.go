@@ -46,7 +46,7 @@ type assemblySession struct {
 	// Only runPendingWriter uses the fields below.
 	isListEmpty          bool
 	baseWrittenAt        time.Time // zero if the list does not continue a base of this session
-	baseBytes, tailBytes int
+	baseBytes, tailBytes int       // before compression
 }
 
 // pendingSync is a call of syncPending.
@@ -216,9 +216,9 @@ func (rc *Receiver) writeRecords(ctx context.Context, s *assemblySession, needsB
 		}
 
 		if isBase {
-			s.baseBytes += len(data)
+			s.baseBytes += pending.Size(data)
 		} else {
-			s.tailBytes += len(data)
+			s.tailBytes += pending.Size(data)
 		}
 	}
 

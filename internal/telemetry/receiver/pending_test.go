@@ -10,6 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/klauspost/compress/snappy"
+
 	"github.com/distributed-median-tracker/dmt/internal/server/ingest"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -103,10 +105,14 @@ func (s *restartingServer) wantCount(metric window.Metric, span window.Span, wan
 	}
 }
 
-// listBytes returns the concatenated records of the pending list.
+// listBytes returns the decompressed items of the pending list.
 func (s *restartingServer) listBytes() (all []byte) {
 	for _, r := range s.Node.Store().PendingRecords() {
-		all = append(all, r.Data...)
+		items, err := snappy.Decode(nil, r.Data[1:])
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		all = append(all, items...)
 	}
 	return all
 }
