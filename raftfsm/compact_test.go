@@ -13,6 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -131,6 +132,29 @@ func TestPurge_WaitsForALaggingMember(t *testing.T) {
 			if p := purge(c, m); p.Incomplete != nil {
 				t.Errorf("Purge of %s with a member that catches up: %v, want it complete", m.id, p.Incomplete)
 			}
+		}
+	})
+}
+
+// An entry that removes a name without an erasure, such as a new pending list, is only in the head at first.
+func TestPurge_CopiesTheStateAfterTheSweep(t *testing.T) {
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader().running()
+		erasure, err := n.PreparePurge(t.Context())
+		if applied := appliedIndex(n.db); err != nil || applied <= erasure.Index {
+			t.Fatalf("PreparePurge = %+v, %v at entry %d, want a later entry than its index", erasure, err, applied)
+		}
+
+		var copiedIndex atomic.Uint64
+		defer fileops.ObserveSyncs(n.dir, func(string) error {
+			if n.CompactionCopyBytes() > 0 {
+				state, _ := n.db.FlushedState()
+				copiedIndex.Store(state.Index)
+			}
+			return nil
+		})()
+		if _, err := n.Purge(t.Context(), erasure.Index); err != nil || copiedIndex.Load() <= erasure.Index {
+			t.Errorf("Purge = %v, and has copied the state at entry %d, want one after %d", err, copiedIndex.Load(), erasure.Index)
 		}
 	})
 }
