@@ -95,9 +95,9 @@ type Compaction struct {
 }
 
 // Compact rewrites a member's files without their unused space, and without the names of the label sets and
-// nodes whose values have all been deleted. It returns when that is done. It
-// acts on the member at the first address passed to New, which keeps serving queries and writes
-// meanwhile. It returns ErrUnavailable if the member does not respond for 30 s.
+// nodes whose values have all been deleted. It returns when that is done. It acts on the member at
+// the first address passed to New, which keeps serving queries and writes meanwhile. It returns
+// ErrUnavailable if the member does not respond for 30 s.
 func (c *Client) Compact(ctx context.Context) (Compaction, error) {
 	return c.CompactWithProgress(ctx, nil)
 }

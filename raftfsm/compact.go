@@ -1,6 +1,7 @@
 package raftfsm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/hashicorp/raft"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
@@ -17,9 +20,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
-// purgeCatchUpTimeout is how long a purge waits for this member, and then for the others, to apply the end of a
-// sweep. A shorter wait fails more often under load. A longer one delays the report of a member that is stuck.
-const purgeCatchUpTimeout = 30 * time.Second
+// purgeStallTimeout is how long a purge waits for members that lag and make no progress. A shorter wait fails more
+// often under load. A longer one delays the report of a member that is stuck.
+const purgeStallTimeout = time.Minute
 
 // ErrNoSpace means that a file was not compacted because its copy would leave too little free disk
 // space.
@@ -57,6 +60,15 @@ func (n *Node) CompactionCopyBytes() int64 { return datadir.CompactionCopyBytes(
 // PreparePurge runs EraseUnusedNames, and then commits an entry without data, with which a purged log can begin.
 // It returns the same errors.
 func (n *Node) PreparePurge(ctx context.Context) (Erasure, error) {
+	if err := n.WaitLeading(ctx); err != nil {
+		return Erasure{}, err
+	}
+
+	// An erasure waits in Apply for the rows of all deletes. On the followers, that would hold up writes.
+	if err := n.awaitMembers(ctx, appliedIndex(n.db), true); err != nil {
+		return Erasure{}, noLeaderUnlessClosed(err)
+	}
+
 	erasure, err := n.EraseUnusedNames(ctx)
 	if err != nil || !erasure.Enabled {
 		return erasure, err
@@ -81,10 +93,11 @@ type Purge struct {
 // It runs Compact, whose errors it returns, removes state.db.damaged, and rewrites the log without the entries up to
 // index. It keeps the entries that another member needs, and reports that in Purge.Incomplete.
 func (n *Node) Purge(ctx context.Context, index uint64) (p Purge, err error) {
-	catchUp, cancel := context.WithTimeout(ctx, purgeCatchUpTimeout)
-	defer cancel()
-	if err := n.db.WaitApplied(catchUp, index+1); err != nil {
-		p.Incomplete = fmt.Errorf("it has not applied the erasure (%w); wait until it has caught up", err)
+	if err := n.awaitMembers(ctx, index+1, false); err != nil {
+		return p, fmt.Errorf("raftfsm: compact: %w", err)
+	}
+	if appliedIndex(n.db) <= index {
+		p.Incomplete = errors.New("it has not applied the erasure; wait until it has caught up")
 		p.State, err = n.Compact(ctx)
 		return p, err
 	}
@@ -109,6 +122,49 @@ func (n *Node) Purge(ctx context.Context, index uint64) (p Purge, err error) {
 	return p, nil
 }
 
+// awaitMembers waits until this member and those that respond have applied the entry at index, and optionally have
+// finished all deletes. It also returns nil after purgeStallTimeout without progress.
+func (n *Node) awaitMembers(ctx context.Context, index uint64, awaitsRemovals bool) error {
+	type lag struct{ entries, labelSets uint64 }
+	lagOf := func(h Heartbeat) (l lag, isLagging bool) {
+		l.entries = index - min(index, h.AppliedIndex)
+		if awaitsRemovals {
+			l.labelSets = h.RemovalBacklog
+		}
+		getsNoEntries := h.FreeDiskBytes >= 0 && h.FreeDiskBytes < h.MinFreeDisk
+		return l, l != lag{} && !getsNoEntries
+	}
+
+	var previous map[raft.ServerID]lag
+	for progressAt := time.Now(); time.Since(progressAt) < purgeStallTimeout; {
+		pollCtx, cancel := context.WithTimeout(ctx, peerTimeout)
+		lags := pollOthers(&n.clusterView, n.currentServers(), func(s raft.Server) (lag, bool) {
+			h, err := n.fetchHeartbeat(pollCtx, s)
+			l, isLagging := lagOf(h)
+			return l, err == nil && isLagging
+		})
+		cancel()
+		if l, isLagging := lagOf(Heartbeat{AppliedIndex: appliedIndex(n.db), RemovalBacklog: uint64(n.db.Stats().RemovalBacklog)}); isLagging {
+			lags[n.localID] = l
+		}
+		if len(lags) == 0 {
+			break
+		}
+
+		for id, l := range lags {
+			if before, isKnown := previous[id]; isKnown && l != before {
+				progressAt = time.Now()
+			}
+		}
+		previous = lags
+
+		if err := n.pause(ctx, catchUpCheckInterval, nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // StateReplacements counts the snapshots and repairs that have replaced the state file since the start. Such a file
 // has the free pages of another member, and so undoes a Purge.
 func (n *Node) StateReplacements() uint64 {
@@ -121,17 +177,14 @@ func (n *Node) LastRemovalIndex() uint64 { return n.fsm.lastRemovalIndex.Load() 
 
 // purgeLog deletes the entries up to index, which the state file has, and leaves no bytes of any deleted entry in the
 // files. It sets p.Log and p.Incomplete. Only the goroutine of run may call it.
-func (t *truncator) purgeLog(index uint64, p *Purge) error {
+func (t *truncator) purgeLog(index uint64, p *Purge) (err error) {
 	began := time.Now()
 	path := filepath.Join(t.dir, raftlog.FileName)
 	p.Log.Before = fileops.Size(path)
 	defer func() { p.Log.After, p.Log.Took = fileops.Size(path), time.Since(began) }()
 
 	// A member that needed a deleted entry would get a snapshot, with the free pages of its sender.
-	keep, err := t.awaitPeers(index + 1)
-	if err != nil {
-		return err
-	}
+	keep := min(index+1, cmp.Or(t.firstIndexNeededByPeers(), index+1))
 	if err := t.snapshotWithTrailing(t.ctx, keep, 0); err != nil {
 		return err
 	}
@@ -153,29 +206,6 @@ func (t *truncator) purgeLog(index uint64, p *Purge) error {
 	}
 
 	return t.logStore.WipeJournals()
-}
-
-// awaitPeers waits until the members that respond have applied the entry at index. It returns index, or an earlier
-// one that the log must keep for another member.
-func (t *truncator) awaitPeers(index uint64) (keep uint64, err error) {
-	deadline := time.Now().Add(purgeCatchUpTimeout)
-	for {
-		keep = t.firstIndexNeededByPeers()
-		if keep == 0 || keep >= index {
-			return index, nil
-		}
-
-		isWorthWaiting := false
-		for _, p := range t.progressByPeer {
-			isWorthWaiting = isWorthWaiting || p.appliedIndex < index && p.absentSince.IsZero()
-		}
-		if !isWorthWaiting || time.Now().After(deadline) {
-			return keep, nil
-		}
-		if err := t.pause(t.ctx, catchUpCheckInterval, nil); err != nil {
-			return 0, err
-		}
-	}
 }
 
 // explainKeptLog returns the reason why the log still begins at first, instead of after index.

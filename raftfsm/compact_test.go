@@ -2,6 +2,7 @@ package raftfsm
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -132,6 +133,31 @@ func TestPurge_WaitsForALaggingMember(t *testing.T) {
 			if p := purge(c, m); p.Incomplete != nil {
 				t.Errorf("Purge of %s with a member that catches up: %v, want it complete", m.id, p.Incomplete)
 			}
+		}
+	})
+}
+
+// backlogPeers reports a backlog of deletes for all peers.
+type backlogPeers struct {
+	Peers
+	backlog func() uint64
+}
+
+func (p backlogPeers) Heartbeat(ctx context.Context, addr string) (Heartbeat, error) {
+	h, err := p.Peers.Heartbeat(ctx, addr)
+	h.RemovalBacklog = p.backlog()
+	return h, err
+}
+
+// The followers take far longer than the timeout for a delete, but make progress.
+func TestPreparePurge_WaitsForTheDeletesOfFollowers(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		doneAt := time.Now().Add(3 * purgeStallTimeout)
+		backlog := func() uint64 { return uint64(max(0, time.Until(doneAt)+time.Second) / time.Second) }
+		c := startInmemCluster(t, 3, func(o *Options) { o.Peers = backlogPeers{o.Peers, backlog} })
+
+		if _, err := c.leader().running().PreparePurge(t.Context()); err != nil || backlog() > 0 {
+			t.Errorf("PreparePurge = %v with a backlog of %d, want it to wait for the end", err, backlog())
 		}
 	})
 }

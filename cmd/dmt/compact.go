@@ -35,10 +35,10 @@ func newCompactCmd(s cli.Streams) *cobra.Command {
 member at --addr, or with --all every member in turn.
 
 It also erases the names of the metrics, label sets and nodes whose values have all been
-deleted, and counts the deleted names that must stay. For that, it truncates the log, and
-removes the file state.db.damaged that a repair has left. If a member may still hold erased
-names, because there is no leader or a member is absent, the command says so, and fails
-with --all. Names are erased only from cluster format 10 on.
+deleted, and counts the deleted names that must stay. For that, it waits for running deletes,
+truncates the log, and removes the file state.db.damaged that a repair has left. If a member
+may still hold erased names, because there is no leader or a member is absent, the command
+says so, and fails with --all. Names are erased only from cluster format 10 on.
 
 Queries and writes continue, but the member does not flush until the copy is complete. A
 leader whose memory buffer fills up in that time rejects writes temporarily. The copy

@@ -125,7 +125,15 @@ func isClosed(done <-chan struct{}) bool {
 func (s *Server) runCompaction(c *compaction) {
 	for isDone := false; !isDone; {
 		lastRemoval := s.raftNode.LastRemovalIndex()
+		earlier, damagedBytes := c.erasure, c.result.DamagedBytes
 		c.erasure, c.result, c.err = s.compactFiles(s.shutdownCtx)
+
+		// The response covers all passes.
+		c.result.DamagedBytes += damagedBytes
+		if c.erasure != nil {
+			c.erasure.LabelSets += earlier.GetLabelSets()
+			c.erasure.Nodes += earlier.GetNodes()
+		}
 
 		// A caller who has joined expects that its earlier deletes are covered.
 		s.compactions.mu.Lock()

@@ -310,19 +310,23 @@ func TestCompact_CoversTheDeletesOfACallerWhoJoins(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		addSecret(t, c, "zq7k_name")
+		addSecret(t, c, "zq7k_earlier")
+		mustDelete(t, c, "zq7k_earlier")
 		leader := c.Leader()
 		c.Partition(c.Follower())
 
 		first := make(chan *dmtv1.CompactResponse)
 		go func() { first <- awaitCompaction(t, c, leader, 0) }()
-		time.Sleep(500 * time.Millisecond)
+		for c.Server(leader).Node().Store().Stats().Compactions == 0 {
+			time.Sleep(10 * time.Millisecond)
+		}
 		if status, body := dial(t, c.Addr(leader)).post("Delete", `{"metric":"zq7k_name","whole_metric":true}`); status != http.StatusOK {
 			t.Fatalf("Delete = %d %s", status, body)
 		}
 
 		second := awaitCompaction(t, c, leader, 0)
-		if run := (<-first).GetRun(); second.GetRun() != run || second.GetErasure().GetLabelSets() != 1 {
-			t.Errorf("the second Compact = %v, want run %d with one erased label set", second, run)
+		if run := (<-first).GetRun(); second.GetRun() != run || second.GetErasure().GetLabelSets() != 2 {
+			t.Errorf("the second Compact = %v, want run %d with both label sets erased", second, run)
 		}
 		c.Heal()
 	})

@@ -54,7 +54,8 @@ func (p peerService) Heartbeat(_ context.Context, req *dmtv1.HeartbeatRequest) (
 	return &dmtv1.HeartbeatResponse{
 		Id: h.ID, WallMs: h.WallMs, FreeDiskBytes: h.FreeDiskBytes, AppliedIndex: h.AppliedIndex, Version: h.Version,
 		FormatVersions: h.Formats, DiskStalled: h.DiskStalled, MinFreeDiskBytes: h.MinFreeDisk, AppendNs: int64(h.AppendTakes),
-		Uuid: h.UUID, History: h.History, Life: h.Life, Committed: peer.FingerprintToProto(h.Committed),
+		RemovalBacklog: h.RemovalBacklog,
+		Uuid:           h.UUID, History: h.History, Life: h.Life, Committed: peer.FingerprintToProto(h.Committed),
 		Alarms: alarmsToProto(append(h.Alarms, p.certificateAlarms()...)), BelowDiskFloor: &h.BelowDiskFloor,
 	}, nil
 }

@@ -14150,6 +14150,8 @@ type HeartbeatResponse struct {
 	Alarms []*AlarmDetail `protobuf:"bytes,24,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	// Whether the member has too little disk space even for the log entries of a delete.
 	BelowDiskFloor *bool `protobuf:"varint,40,opt,name=below_disk_floor,json=belowDiskFloor,proto3,oneof" json:"below_disk_floor,omitempty"`
+	// The number of label sets that deletes, quarantines and releases have yet to change on the member.
+	RemovalBacklog uint64 `protobuf:"varint,41,opt,name=removal_backlog,json=removalBacklog,proto3" json:"removal_backlog,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -14287,6 +14289,13 @@ func (x *HeartbeatResponse) GetBelowDiskFloor() bool {
 		return *x.BelowDiskFloor
 	}
 	return false
+}
+
+func (x *HeartbeatResponse) GetRemovalBacklog() uint64 {
+	if x != nil {
+		return x.RemovalBacklog
+	}
+	return 0
 }
 
 type ReadIndexRequest struct {
@@ -17269,7 +17278,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bclock_ms\x18\x03 \x01(\x12R\aclockMs\x12'\n" +
 	"\rclock_skew_ms\x18\n" +
 	" \x01(\x12H\x00R\vclockSkewMs\x88\x01\x01B\x10\n" +
-	"\x0e_clock_skew_ms\"\x91\x05\n" +
+	"\x0e_clock_skew_ms\"\xba\x05\n" +
 	"\x11HeartbeatResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x17\n" +
 	"\awall_ms\x18\x02 \x01(\x12R\x06wallMs\x12&\n" +
@@ -17285,7 +17294,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tcommitted\x18\x16 \x01(\v2\x11.dmt.v1.EntryMarkR\tcommitted\x12\x12\n" +
 	"\x04uuid\x18\x17 \x01(\tR\x04uuid\x12+\n" +
 	"\x06alarms\x18\x18 \x03(\v2\x13.dmt.v1.AlarmDetailR\x06alarms\x12-\n" +
-	"\x10below_disk_floor\x18( \x01(\bH\x00R\x0ebelowDiskFloor\x88\x01\x01\x1aA\n" +
+	"\x10below_disk_floor\x18( \x01(\bH\x00R\x0ebelowDiskFloor\x88\x01\x01\x12'\n" +
+	"\x0fremoval_backlog\x18) \x01(\x04R\x0eremovalBacklog\x1aA\n" +
 	"\x13FormatVersionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01B\x13\n" +
