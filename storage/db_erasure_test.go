@@ -10,6 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"go.etcd.io/bbolt"
@@ -653,6 +655,46 @@ func TestErasure_ViewAcrossTheEntryBeginsAgain(t *testing.T) {
 	if got := hashOf(t, db.DB); got != hashOf(t, db.DB) {
 		t.Error("the hash of a view across the entry differs from the next one")
 	}
+}
+
+func TestErasure_ConcurrentReadersSeeOneState(t *testing.T) {
+	db := newErasureDB(t)
+	db.writeGrid("lat", `user="a"`)
+	q := checkedQuery(t, window.Query{Metric: `lat{user!="secret"}`})
+
+	var readers sync.WaitGroup
+	var isDone atomic.Bool
+	for _, read := range []func() error{
+		func() error {
+			a, err := db.Query(ctx, q)
+			if err == nil && a.Results[0].Count != 18 {
+				err = fmt.Errorf("the query has %d values, want 18", a.Results[0].Count)
+			}
+			return err
+		},
+		func() error {
+			_, _, err := db.Hash(ctx)
+			return err
+		},
+		func() error { return cmp.Or(db.Flush(ctx), db.buildTotals(1)) },
+	} {
+		readers.Go(func() {
+			for !isDone.Load() && !t.Failed() {
+				if err := read(); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+
+	for range 10 {
+		db.write(`lat{route="0",user="secret"} secret`)
+		db.delete(`lat{user="secret",*}`)
+		db.wantSweep(ErasedNames{LabelSets: 1, Nodes: 1})
+	}
+	isDone.Store(true)
+	readers.Wait()
+	db.wantNoSecret()
 }
 
 func TestErasure_PlaceholdersSurviveARebuild(t *testing.T) {

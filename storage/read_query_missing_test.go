@@ -89,6 +89,9 @@ func (m *tierMachine) sameLastSeen(q window.Query, got, want *window.Completenes
 	if got == nil || want == nil || len(got.MissingNodes) != len(want.MissingNodes) {
 		return
 	}
+	// The model knows no successors, which read_query_replaced_test.go covers. A crowd is rarely taken for one.
+	got.Replaced, got.NotReplaced = want.Replaced, want.NotReplaced
+
 	finest, oldest := m.finestOf(q, true), m.kept.fleetRows[len(m.tiers)-1]
 	for i := range want.MissingNodes {
 		g, w := got.MissingNodes[i].LastSeen-10, want.MissingNodes[i].LastSeen-10
