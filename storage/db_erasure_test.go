@@ -391,6 +391,64 @@ func TestErasure_SparesANodeWhoseOnlyValueIsQuarantinedAfterTheScan(t *testing.T
 	}
 }
 
+func TestErasure_SparesAShadowThatGetsAValueAfterTheScan(t *testing.T) {
+	db := newErasureDB(t)
+	db.quarantine(false, "lat{*}")
+	db.write("lat n")
+	db.delete("lat", "n")
+	if got := db.sweep(func() { db.write("lat n") }); got.LabelSets != 0 {
+		t.Errorf("EraseUnusedNames = %+v, want no label set", got)
+	}
+}
+
+// A follower may reach the entry before it has rewritten the rows of the delete.
+func TestErasure_FinishesPendingRemovalsFirst(t *testing.T) {
+	db := newErasureDB(t)
+	for range 20 {
+		db.nowSecs += 10
+		db.write("secret a", "secret b")
+	}
+	mustFlush(t, db.DB)
+	db.maintenanceRowsPerTx = 1
+	db.delete("secret")
+	db.apply(&Entry{Kind: KindErase, WriterTerm: 1, Erased: erasure.Names{Metrics: []uint32{0}, Nodes: []uint32{0, 1}}})
+	if n := db.Removing(); n > 0 {
+		t.Fatalf("%d removals are pending", n)
+	}
+	db.wantNoSecret()
+}
+
+// The summary of a total gets a resident metric in place of the erased one, which differs from the archived ones.
+func TestErasure_KeepsTheVaryingLabelsOfATotal(t *testing.T) {
+	db := newErasureDB(t)
+	db.writeGrid("lat", `user="secret"`)
+	db.delete(`lat{user="secret",*}`)
+	db.archiveAll()
+	db.write(`lat{env="new",route="0",user="b"} web`)
+	db.sweep(nil)
+
+	for _, g := range db.catalogue.family("lat").totalSets {
+		if !g.isSwitchedOff() && !slices.Contains(g.labelNames(), "env") && g.separatesLabelValues("env") {
+			t.Errorf("the totals by %q claim to keep the values of env apart", g.label)
+		}
+	}
+}
+
+func TestErasure_RefusesADamagedFile(t *testing.T) {
+	// A background verification would find the file intact, so the monitor is added without one.
+	db := newDB(t)
+	health, err := newHealthMonitor(db.path, db.log, func() {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	db.health = health
+	db.health.setFile(db.file)
+	db.health.recordDamage(db.file, newDamagedError(rows.TableSeries, "all", rows.ErrMissing), false)
+	if _, err := db.EraseUnusedNames(ctx, nil); !isDamage(err) {
+		t.Errorf("EraseUnusedNames: %v, want the damage", err)
+	}
+}
+
 func TestErasure_StopsIfTheFileIsReplaced(t *testing.T) {
 	db := newErasureDB(t)
 	db.write("lat n")
@@ -652,8 +710,15 @@ func TestErasure_ViewAcrossTheEntryBeginsAgain(t *testing.T) {
 		db.testHookOpenView = nil
 		db.sweep(nil)
 	}
-	if got := hashOf(t, db.DB); got != hashOf(t, db.DB) {
-		t.Error("the hash of a view across the entry differs from the next one")
+	err := db.readCatalogue(ctx, func(v *view) error {
+		m, err := v.metricByNumber(1)
+		if err == nil && !rows.IsPlaceholder(m.name) {
+			t.Errorf("the view at entry %d has the name %s", v.index, m.name)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 
