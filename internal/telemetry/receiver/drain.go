@@ -20,11 +20,12 @@ const (
 	drainPollInterval = 20 * time.Millisecond
 )
 
-// Drain makes all acknowledged data durable before this member gives up its leadership. A failure is
-// only logged, because a leader that cannot commit must still be able to step down.
+// Drain makes all acknowledged samples durable, and settles the held jumps, before this member gives
+// up its leadership. A failure is only logged, because a leader that cannot commit must still be able
+// to step down.
 //
-// A cluster that holds the upgrade has no pending list. Drain then commits the waiting scrapes and
-// the held jumps, and further samples get a retryable error until resume is called.
+// A cluster that holds the upgrade has no pending list. Drain then commits the waiting scrapes, and
+// further samples get a retryable error until resume is called.
 func (rc *Receiver) Drain(ctx context.Context) (resume func()) {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
@@ -47,8 +48,9 @@ func (rc *Receiver) Drain(ctx context.Context) (resume func()) {
 		err = rc.commitAllScrapes(ctx, session)
 	}
 
+	// This member has reported the jumps as losses, and no other can retract that.
 	if err == nil {
-		err = rc.commitRechecks(ctx, 0) // the next leader would not know that their streams are silent
+		err = rc.commitRechecks(ctx, 0)
 	}
 	if err != nil {
 		rc.Errors.Log.Warn("pending scrapes of classic histograms not committed before stepping down", "error", err)
