@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
@@ -138,16 +137,15 @@ func (db *DB) LiveStreams() int {
 	return db.marks.LiveStreams(db.appliedState.clockMs)
 }
 
-// HoldingStreams returns the keys of the checkpoints that hold values, and that keep accepts. It passes the time
-// since a checkpoint's last change, by the log clock. keep must not use the DB. The list is no snapshot.
-func (db *DB) HoldingStreams(keep func(h metricstream.Holding, age time.Duration) bool) []MarkKey {
+// HoldingStream is a stream whose checkpoint holds values.
+type HoldingStream = marks.HoldingStream
+
+// HoldingStreams returns the streams that have at least the given Holding. The list is no snapshot.
+func (db *DB) HoldingStreams(atLeast metricstream.Holding) []HoldingStream {
 	db.mu.RLock()
 	table, clockMs := db.marks, db.appliedState.clockMs
 	db.mu.RUnlock()
-
-	return table.HoldingStreams(db.mu.RLocker(), func(h metricstream.Holding, lastChangeMs int64) bool {
-		return keep(h, time.Duration(clockMs-lastChangeMs)*time.Millisecond)
-	})
+	return table.HoldingStreams(db.mu.RLocker(), atLeast, clockMs)
 }
 
 // IdleStream is a stream that may be evicted.

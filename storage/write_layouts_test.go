@@ -149,7 +149,8 @@ func TestLayouts_CorruptRecordGetsNoNewChecksum(t *testing.T) {
 	edit(t, path, rows.TableMarks, f.keys[0][:], flipBit)
 
 	editFile(t, path, func(w *rows.Writer) error {
-		if marks.SeparateLayouts(w); !isDamage(w.Err) {
+		marks.SeparateLayouts(w)
+		if !isDamage(w.Err) {
 			t.Errorf("SeparateLayouts = %v, want damage", w.Err)
 		}
 		w.Err = nil

@@ -48,16 +48,24 @@ func TestHeldValues_OfASilentSeriesCountOnceAfterACrash(t *testing.T) {
 	})
 }
 
-func TestHeldValues_CountAfterAChangeOfLeader(t *testing.T) {
+// The jump is listed once, by the leader, until it counts.
+func TestHeldValues_MoveToTheNextLeader(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 3)
 		d := doubtfulTarget{t, c, "native", asNative, time.Now().Add(-time.Hour)}
 		d.jump()
 
-		c.Kill(c.Leader())
-		time.Sleep(time.Minute + settlingTime)
-		d.wantCount(50_010)
+		for range 3 {
+			if _, err := c.Client().Transfer(t.Context(), ""); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(assemblyTime) // the members exchange their problems
+			d.want(10, "loss:jump:50000")
+		}
+
+		time.Sleep(settlingTime)
+		d.want(50_010, "suspect:unexplained_jump:50000")
 	})
 }
 
@@ -87,6 +95,11 @@ func TestHeldValues_AreDeleted(t *testing.T) {
 
 		d.scrape(9_051_027, 0, 0)
 		d.wantCount(7)
+		for _, o := range outcomesOf(d.t, d.cluster.Client(), d.name) {
+			if o.Effect == "loss" {
+				d.t.Errorf("%s still lists %+v after the delete", d.name, o)
+			}
+		}
 	})
 }
 
@@ -96,6 +109,7 @@ func TestHeldValues_OfAnAbandonedFirstPointAreDeletedWhateverTheirTime(t *testin
 		c := startCluster(t, 1)
 		d := doubtfulTarget{t, c, "native", asNative, time.Now().Add(-time.Hour)}
 		d.scrape(100, 0, 0)
+		d.scrape(100, 900_000, 0)
 
 		for _, want := range []int{1, 0} {
 			deletion := client.Deletion{Metric: "native{*}", Span: window.Last(time.Minute), Outward: true}
@@ -103,7 +117,7 @@ func TestHeldValues_OfAnAbandonedFirstPointAreDeletedWhateverTheirTime(t *testin
 				t.Fatal(err)
 			}
 
-			if got := c.Server(0).Node().Store().HoldingStreams(func(stream.Holding, time.Duration) bool { return true }); len(got) != want {
+			if got := c.Server(0).Node().Store().HoldingStreams(stream.HoldsForPoint); len(got) != want {
 				t.Errorf("%d checkpoints name their series, want %d", len(got), want)
 			}
 			time.Sleep(storage.StreamSilence + time.Minute)
@@ -172,9 +186,7 @@ func TestHeldValues_GetTheirNamesWhenTheFormatRises(t *testing.T) {
 			}
 		}
 
-		countNamed := func() int {
-			return len(leader.Node().Store().HoldingStreams(func(h stream.Holding, _ time.Duration) bool { return h == stream.HoldsForSilence }))
-		}
+		countNamed := func() int { return len(leader.Node().Store().HoldingStreams(stream.HoldsForSilence)) }
 		if n := countNamed(); n != 0 {
 			t.Errorf("%d checkpoints have names at format 9, want none", n)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -166,10 +167,10 @@ func TestSenders_ReportsRestartsThatWereHeld(t *testing.T) {
 	})
 }
 
-func TestTransfer_CommitsHeldJumps(t *testing.T) {
+func TestTransfer_CommitsHeldJumpsWhileTheUpgradeIsHeld(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
-		c := startCluster(t, 3)
+		c := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{HoldUpgrade: true}})
 		waitForStreamFormat(t, c.Server(c.Leader()))
 		d := doubtfulTarget{t, c, "native", asNative, time.Now().Add(-time.Hour)}
 		d.scrape(1000, 0, 0)

@@ -53,7 +53,7 @@ const (
 func (e *evidence) flags() (flags byte) {
 	hasDoubt := e.formerTotal != 0 || e.doubtedAt != 0 || e.otherSince != 0
 	hasHeld := e.held.kind != notHeld
-	hasSeries := hasHeld && e.series.metric != ""
+	hasSeries := hasHeld && !e.held.isRoutine && e.series.metric != ""
 	for i, present := range []bool{e.peakRate != 0, hasDoubt, e.other != nil, hasHeld, len(e.contentHashes) > 0, hasSeries} {
 		if present {
 			flags |= 1 << i
@@ -133,6 +133,7 @@ func decodeEvidence(b []byte) (e evidence, err error) {
 	if flags&flagHasSeries != 0 {
 		e.series = r.readHeldSeries()
 	}
+	h.isRoutine = h.kind == heldForEarlierScrape && flags&flagHasSeries == 0
 	if h.isStep() && h.replicaHash <= uint64(heldReturn-heldForNextPoint) {
 		h.kind, h.replicaHash = h.kind+heldKind(h.replicaHash), 0
 	}

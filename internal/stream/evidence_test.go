@@ -15,7 +15,7 @@ func TestEvidence_HasAPinnedEncoding(t *testing.T) {
 	}
 	e := evidence{
 		peakRate: 3, formerTotal: 4, doubtedAt: 5, otherSince: 6, other: &h,
-		held: heldValues{heldForSibling, 8, 9, 10, &h}, contentHashes: []uint32{11},
+		held: heldValues{heldForSibling, 8, 9, 10, &h, false}, contentHashes: []uint32{11},
 	}
 	checkpoint := Header{Sender: 1, LastMs: 2}.encodeWithBody(e.appendTo(nil), []byte{deltaSegmentsVersion, 2, 1})
 	if got := hex.EncodeToString(checkpoint); got != pinnedEvidence || Check(checkpoint) != nil {

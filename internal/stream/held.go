@@ -30,6 +30,9 @@ type heldValues struct {
 	since, at   int64
 	replicaHash uint64
 	values      *histogram
+
+	// isRoutine marks the first point of a new sender. It is so common, and so seldom new, that its series is not stored.
+	isRoutine bool
 }
 
 // JumpTimeout is the silence after which a jump counts without a next point. It must exceed the
@@ -212,6 +215,7 @@ func (st *Stream) holdFirstPoint(p Point, all histogram, r *Result) {
 	if r.Awaits != nil {
 		h.kind = heldForSibling
 	}
+	h.isRoutine = r.Baseline == UnknownAge
 	r.nextState.evidence.held = h
 }
 
@@ -265,6 +269,7 @@ func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 	patience := scrapeSlack
 	if r.Awaits != nil {
 		e.held.kind, patience = heldForSibling, Refresh
+		e.held.isRoutine = false
 	}
 	if isNew || p.At-h.at > int64(patience) {
 		e.held, r.Awaits = heldValues{}, nil

@@ -7,7 +7,7 @@ import (
 
 // A checkpoint is stored under a hash, so normally only a point of its stream tells where its values belong. But
 // held values must count also if no further point arrives, and a delete must find them. So from cluster format 10
-// on, a checkpoint names its series for as long as it holds values.
+// on, a checkpoint names its series for as long as it holds values, unless they are routine.
 
 // Holding tells what the held values of a checkpoint wait for, if it names their series.
 type Holding uint8
@@ -73,6 +73,10 @@ type Holder struct {
 	Stream Identity // has only what Recheck needs
 	// Recheck is the point that asks for a decision. It has the time at which the values would count.
 	Recheck Point
+
+	Values uint64
+	// IsJump is true if the values are a step that has to be listed under ReasonJump.
+	IsJump bool
 }
 
 // HolderOf returns the Holder of a checkpoint whose Holding is not HoldsNothing.
@@ -83,13 +87,20 @@ func HolderOf(key Key, checkpoint []byte) (Holder, error) {
 	}
 
 	held, series := s.evidence.held, s.evidence.series
-	replica := held.replicaHash
-	if held.isStep() {
-		replica, _ = LastScrapeOf(checkpoint)
+	h := Holder{
+		Metric: series.metric, Node: series.node,
+		Stream:  Identity{Key: key, LegacyKey: key, Sender: &Sender{ID: s.Sender}, Group: s.Group, Family: s.Family, OwnsSeries: series.ownsSeries},
+		Recheck: Point{At: held.at, Cumulative: true, Replica: held.replicaHash, Recheck: true},
+		Values:  held.values.totalCount(),
+	}
+	if !held.isStep() {
+		return h, nil
 	}
 
-	id := Identity{Key: key, LegacyKey: key, Sender: &Sender{ID: s.Sender}, Group: s.Group, Family: s.Family, OwnsSeries: series.ownsSeries}
-	return Holder{series.metric, series.node, id, Point{At: held.at, Cumulative: true, Replica: replica, Recheck: true}}, nil
+	last, replica, err := decodeLastProcess(s.checkpointBody)
+	h.Recheck.Replica = replica
+	h.IsJump = !held.isTraffic(last.lastHistogram.totalCount())
+	return h, err
 }
 
 // WithoutHeldValues returns a checkpoint whose held values never count. Later points count as before.

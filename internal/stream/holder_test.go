@@ -15,7 +15,7 @@ func TestHolder_HasAPinnedEncoding(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	e := evidence{held: heldValues{heldForNextPoint, 8, 9, 0, &h}, series: heldSeries{"m", "n", true}}
+	e := evidence{held: heldValues{heldForNextPoint, 8, 9, 0, &h, false}, series: heldSeries{"m", "n", true}}
 	checkpoint := Header{Sender: 1, LastMs: 2}.encodeWithBody(e.appendTo(nil), []byte{deltaSegmentsVersion, 2, 1})
 	if got := hex.EncodeToString(checkpoint); got != pinnedHeldSeries || Check(checkpoint) != nil {
 		t.Errorf("checkpoint = %s, Check = %v, want %s", got, Check(checkpoint), pinnedHeldSeries)
@@ -65,8 +65,22 @@ func TestHolder_ConfirmsAFirstPointOnceItsSiblingArrives(t *testing.T) {
 			t.Errorf("recheck %d counts %d values, want %d", i, got, want)
 		}
 	}
-	if got := HoldingOf(s.values[old.Key]); got != HoldsForPoint {
-		t.Errorf("HoldingOf(the first point of a new sender) = %d, want HoldsForPoint", got)
+}
+
+// Every stream of a new target holds its first point, so names there would cost each of them.
+func TestHolder_NamesAFirstPointUnlessItsSenderIsNew(t *testing.T) {
+	s := newFakeStore(t)
+	s.storesSeries = true
+	first, later := scrapedIdentity("404"), scrapedIdentity("504")
+	s.send(first, scrapedBy(1, 0, 1), "unknown_age")
+	s.send(first, scrapedBy(1, 15, 2), "1")
+	s.send(later, scrapedBy(1, 15, 900_000), "ambiguous")
+	s.send(later, scrapedBy(1, 30, 900_001), "1")
+
+	for key, want := range map[Key]Holding{first.Key: HoldsNothing, later.Key: HoldsForPoint} {
+		if got := HoldingOf(s.values[key]); got != want {
+			t.Errorf("HoldingOf(%q) = %d, want %d", s.values[key], got, want)
+		}
 	}
 }
 

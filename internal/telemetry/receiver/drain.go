@@ -20,12 +20,11 @@ const (
 	drainPollInterval = 20 * time.Millisecond
 )
 
-// Drain makes all acknowledged samples durable, and settles the held jumps, before this member gives
-// up its leadership. A failure is only logged, because a leader that cannot commit must still be able
-// to step down.
+// Drain makes all acknowledged samples durable before this member gives up its leadership. A failure is
+// only logged, because a leader that cannot commit must still be able to step down.
 //
 // A cluster that holds the upgrade has no pending list. Drain then commits the waiting scrapes, and
-// further samples get a retryable error until resume is called.
+// settles the held jumps. Further samples get a retryable error until resume is called.
 func (rc *Receiver) Drain(ctx context.Context) (resume func()) {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
@@ -48,9 +47,12 @@ func (rc *Receiver) Drain(ctx context.Context) (resume func()) {
 		err = rc.commitAllScrapes(ctx, session)
 	}
 
-	// This member has reported the jumps as losses, and no other can retract that.
-	if err == nil {
-		err = rc.commitRechecks(ctx, 0)
+	switch {
+	case err != nil || !rc.Node.IsLeader():
+	case rc.hasPendingList():
+		err = rc.nameHeldValues(ctx)
+	default:
+		err = rc.commitRechecks(ctx, 0) // the next leader would not find them
 	}
 	if err != nil {
 		rc.Errors.Log.Warn("pending scrapes of classic histograms not committed before stepping down", "error", err)

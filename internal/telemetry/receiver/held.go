@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
@@ -32,6 +33,8 @@ const (
 // when they are due, because a stream may send no further point. Losing the table never counts a
 // value twice, and adoptHeldValues refills it. The zero value is ready for use. It is safe for concurrent use.
 type heldPoints struct {
+	areNamed atomic.Bool // see Receiver.nameHeldValues
+
 	mu       sync.Mutex
 	byStream map[stream.Key]*heldPoint
 }
@@ -92,8 +95,9 @@ func (h *heldPoints) await(p *intake.Point, sibling *stream.Sibling) {
 	}
 }
 
-// awaitSilence makes the step that a Recheck point settles wait for silence, unless it does already.
-func (h *heldPoints) awaitSilence(p *intake.Point) {
+// awaitSilence makes the step that a Recheck point settles wait for silence, unless it does already. If
+// the values are not zero and the step is not listed, the caller must list them under stream.ReasonJump.
+func (h *heldPoints) awaitSilence(p *intake.Point, values uint64) (mustList bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -106,6 +110,25 @@ func (h *heldPoints) awaitSilence(p *intake.Point) {
 		held.recheck.At = p.At
 		held.heldAt = time.Now()
 		held.awaitsSilence = true
+	}
+
+	if held == nil || values == 0 || held.reason.Code != "" {
+		return false
+	}
+	held.reason, held.listedValues = stream.ReasonJump, values
+	return true
+}
+
+func (h *heldPoints) isEmpty() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return len(h.byStream) == 0
+}
+
+// withdraw removes the entry of a stream, and retracts its listed values.
+func (h *heldPoints) withdraw(key stream.Key, outcomes *outcome.Tally) {
+	if held := h.remove(key); held.reason.Code != "" {
+		outcomes.Retract(outcome.Retraction{Reason: held.reason, Point: held.recheck.Describe(held.listedValues)})
 	}
 }
 
@@ -184,21 +207,16 @@ func (rc *Receiver) runRecheckLoop(ctx context.Context) {
 	for range throttle.Ticks(ctx, recheckInterval) {
 		if !rc.Node.IsLeader() {
 			leadsSince = time.Time{}
+			rc.handOverJumps()
 		} else if leadsSince.IsZero() {
-			leadsSince = time.Now()
+			leadsSince, adoptedAt = time.Now(), time.Time{}
 		}
 
 		err := rc.commitRechecks(ctx, stream.JumpTimeout)
 		if err == nil && !leadsSince.IsZero() && rc.Node.FormatEnabled(storage.ClusterFormat10) && time.Since(adoptedAt) >= adoptionInterval {
-			if adoptedAt.IsZero() { // the values that were held at format 9 have no names yet
-				err = rc.commitRecheckPoints(ctx, rc.heldPoints.namingRechecks())
-			}
-			if err == nil {
-				adoptedAt = time.Now()
-				err = rc.adoptHeldValues(ctx, time.Since(leadsSince))
-			}
+			adoptedAt = time.Now()
+			err = rc.adoptHeldValues(ctx, time.Since(leadsSince))
 		}
-
 		if err != nil && ctx.Err() == nil {
 			rc.Errors.Log.Info("held values not committed, will retry", "error", err)
 		}

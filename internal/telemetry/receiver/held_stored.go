@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -26,6 +27,8 @@ type storedHolder struct {
 	mark    storage.Mark
 	holding stream.Holding
 	recheck intake.Point
+	// jumpValues is the number of held values if they are listed as a loss, and otherwise 0.
+	jumpValues uint64
 }
 
 // eachHolder calls fn for those of the keys whose checkpoints still hold values.
@@ -43,10 +46,15 @@ func (rc *Receiver) eachHolder(ctx context.Context, keys []storage.MarkKey, fn f
 			}
 
 			h, err := stream.HolderOf(mark.Key, mark.Value)
-			if err == nil {
-				err = fn(&storedHolder{mark, holding, intake.Point{Metric: h.Metric, Node: h.Node, Stream: h.Stream, Point: h.Recheck}})
-			}
 			if err != nil {
+				return err
+			}
+
+			holder := &storedHolder{mark: mark, holding: holding, recheck: intake.Point{Metric: h.Metric, Node: h.Node, Stream: h.Stream, Point: h.Recheck}}
+			if h.IsJump {
+				holder.jumpValues = h.Values
+			}
+			if err := fn(holder); err != nil {
 				return err
 			}
 		}
@@ -54,19 +62,61 @@ func (rc *Receiver) eachHolder(ctx context.Context, keys []storage.MarkKey, fn f
 	return nil
 }
 
+// nameHeldValues adds the names to the checkpoints that this leader has written before cluster format 10.
+func (rc *Receiver) nameHeldValues(ctx context.Context) error {
+	if rc.heldPoints.areNamed.Load() {
+		return nil
+	}
+
+	err := rc.commitRecheckPoints(ctx, rc.heldPoints.namingRechecks())
+	rc.heldPoints.areNamed.Store(err == nil)
+	return err
+}
+
+// handOverJumps retracts the jumps that a former leader has listed, because the next one lists and settles them.
+func (rc *Receiver) handOverJumps() {
+	if rc.heldPoints.isEmpty() {
+		return
+	}
+
+	var outcomes outcome.Tally
+	for _, s := range rc.Node.Store().HoldingStreams(stream.HoldsForSilence) {
+		rc.heldPoints.withdraw(s.Key, &outcomes)
+	}
+	rc.RecordOutcomes(&outcomes)
+}
+
 // adoptHeldValues takes over the held values that heldPoints does not wait for: those of an earlier leader, of a
 // commit whose result was lost, or of a full table. This member has led for the given time.
 func (rc *Receiver) adoptHeldValues(ctx context.Context, ledFor time.Duration) error {
-	keys := rc.Node.Store().HoldingStreams(func(h stream.Holding, age time.Duration) bool {
+	if err := rc.Node.WaitLeading(ctx); err != nil {
+		return err
+	}
+	if err := rc.nameHeldValues(ctx); err != nil {
+		return err
+	}
+
+	isInherited := make(map[storage.MarkKey]bool)
+	var keys []storage.MarkKey
+	for _, s := range rc.Node.Store().HoldingStreams(stream.HoldsForSibling) {
 		// A first point may wait for ever. Its age does not count while the cluster was unavailable.
-		return h == stream.HoldsForSilence || h == stream.HoldsForSibling && min(age, ledFor) <= heldPointLifetime
-	})
+		if s.Holding == stream.HoldsForSilence || min(s.Age, ledFor) <= heldPointLifetime {
+			keys = append(keys, s.Key)
+			isInherited[s.Key] = s.Age >= ledFor
+		}
+	}
 
 	var rechecks []intake.Point
+	var outcomes outcome.Tally
+	defer rc.RecordOutcomes(&outcomes)
 	err := rc.eachHolder(ctx, keys, func(h *storedHolder) error {
+		if !isInherited[h.mark.Key] {
+			h.jumpValues = 0 // its request may be about to list it
+		}
+
 		switch {
-		case h.holding == stream.HoldsForSilence:
-			rc.heldPoints.awaitSilence(&h.recheck)
+		case h.holding == stream.HoldsForSilence && rc.heldPoints.awaitSilence(&h.recheck, h.jumpValues):
+			outcomes.Add(stream.ReasonJump, h.recheck.Describe(h.jumpValues))
 		case h.holding == stream.HoldsForSibling && !rc.heldPoints.awaitsSibling(h.mark.Key):
 			rechecks = append(rechecks, h.recheck) // the recheck finds the sibling again
 		}
@@ -85,10 +135,10 @@ func (rc *Receiver) discardHeldValues(ctx context.Context, selector window.Selec
 	// A first point of a stream that has long been silent is as good as refuted. It would keep its names for days, so
 	// it goes whatever its time.
 	isAbandoned := make(map[storage.MarkKey]bool)
-	for _, key := range rc.Node.Store().HoldingStreams(func(h stream.Holding, age time.Duration) bool {
-		return h != stream.HoldsForSilence && age > storage.StreamSilence
-	}) {
-		isAbandoned[key] = true
+	var keys []storage.MarkKey
+	for _, s := range rc.Node.Store().HoldingStreams(stream.HoldsForPoint) {
+		keys = append(keys, s.Key)
+		isAbandoned[s.Key] = s.Holding != stream.HoldsForSilence && s.Age > storage.StreamSilence
 	}
 
 	isSelected := func(h *storedHolder) bool {
@@ -96,8 +146,10 @@ func (rc *Receiver) discardHeldValues(ctx context.Context, selector window.Selec
 		return (span.Contains(start) || isAbandoned[h.mark.Key]) && selector.Match(h.recheck.Metric) && nodes.Match(h.recheck.Node)
 	}
 
+	var retractions outcome.Tally
+	defer rc.RecordOutcomes(&retractions)
+
 	// A point may change a checkpoint after it is read. Then it is read again.
-	keys := rc.Node.Store().HoldingStreams(func(stream.Holding, time.Duration) bool { return true })
 	for len(keys) > 0 {
 		part := keys[:min(len(keys), discardsPerEntry)]
 		keys = keys[len(part):]
@@ -122,8 +174,11 @@ func (rc *Receiver) discardHeldValues(ctx context.Context, selector window.Selec
 			return err
 		}
 		for i, o := range outcomes {
-			if key := writes[i].Marks[0].Key; o.Status == storage.Moved {
+			key := writes[i].Marks[0].Key
+			if o.Status == storage.Moved {
 				keys = append(keys, key)
+			} else {
+				rc.heldPoints.withdraw(key, &retractions)
 			}
 		}
 	}

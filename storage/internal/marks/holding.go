@@ -3,13 +3,21 @@ package marks
 import (
 	"slices"
 	"sync"
+	"time"
 
 	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
-// HoldingStreams returns the keys of the checkpoints that hold values, and that keep accepts. It takes the given
-// lock, which guards the table, for a few marks at a time.
-func (x *Table) HoldingStreams(lock sync.Locker, keep func(h metricstream.Holding, lastChangeMs int64) bool) (keys []Key) {
+// HoldingStream is a stream whose checkpoint holds values.
+type HoldingStream struct {
+	Key     Key
+	Holding metricstream.Holding
+	Age     time.Duration // since the last change of the checkpoint, by the log clock
+}
+
+// HoldingStreams returns the streams that have at least the given Holding. It takes the given lock, which guards the
+// table, for a few marks at a time.
+func (x *Table) HoldingStreams(lock sync.Locker, atLeast metricstream.Holding, clockMs int64) (streams []HoldingStream) {
 	lock.Lock()
 	all := x.headerChunks
 	lock.Unlock()
@@ -17,11 +25,11 @@ func (x *Table) HoldingStreams(lock sync.Locker, keep func(h metricstream.Holdin
 	for chunks := range slices.Chunk(all, chunksPerLock) {
 		lock.Lock()
 		for m := range headersIn(chunks) {
-			if m.holding != metricstream.HoldsNothing && keep(m.holding, m.lastChangeClockMs) {
-				keys = append(keys, m.key)
+			if m.holding >= atLeast {
+				streams = append(streams, HoldingStream{m.key, m.holding, time.Duration(clockMs-m.lastChangeClockMs) * time.Millisecond})
 			}
 		}
 		lock.Unlock()
 	}
-	return keys
+	return streams
 }
