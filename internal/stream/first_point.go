@@ -80,7 +80,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		// counted a second time.
 		r.Verdict, r.Baseline = Baseline, Forgotten
 		return nil
-	case p.Replica != 0 && sender.isStored && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
+	case p.Replica != 0 && sender.hasFirstPoint() && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
 		r.Verdict = Superseded
 		return nil
 	}
@@ -123,7 +123,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 // hasExportedBefore reports whether the series of a first point has appeared after the sender's
 // first export or scrape.
 func (c *cachedSender) hasExportedBefore(p Point) bool {
-	return c.isStored && cmp.Or(p.Appeared, p.At)-c.firstPointAt > int64(sameExportWindow)
+	return c.hasFirstPoint() && cmp.Or(p.Appeared, p.At)-c.firstPointAt > int64(sameExportWindow)
 }
 
 // applyFirstDelta ingests the first point of a delta stream. It rejects the point if it may be a

@@ -2,6 +2,7 @@ package stream
 
 import (
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 )
@@ -93,4 +94,17 @@ func TestFirstPoint_IsNotExplainedByAPartialFall(t *testing.T) {
 	s := newFakeStore(t)
 	s.apply(scrapedIdentity("other"), scrapedBy(1, 0, 0, 9))
 	s.play("15:90000=ambiguous 30:70000=jump", pointForms["native"])
+}
+
+// A waiting scrape up to the watermark may be resent data, which says nothing about the sender's first scrape.
+func TestSession_IgnoresAWaitingScrapeUpToTheWatermark(t *testing.T) {
+	store := newFakeStore(t)
+	store.forgottenMs = noon.UnixMilli()
+	for age, want := range map[time.Duration]bool{0: false, -time.Millisecond: true} {
+		s := NewSession(store, store.now, nil)
+		s.FirstWaitingScrape = func(uint64) (int64, uint64, error) { return noon.Add(-age).UnixNano(), 1, nil }
+		if sender, err := s.loadSender(1); err != nil || sender.hasFirstPoint() != want {
+			t.Errorf("loadSender with a scrape %v before the watermark = %+v, %v, want a first point: %v", age, sender, err, want)
+		}
+	}
 }

@@ -110,6 +110,9 @@ type Session struct {
 	ScrapedUntil func(source Source, t int64) int64
 	// DownSince, if not nil, is Monitor.DownSince. Without it, a large warm-up is left out.
 	DownSince func(source Source, at int64) int64
+	// FirstWaitingScrape, if not nil, returns the time and replica of a sender's first scrape that the leader has
+	// received but not committed, or zeros. It is called only for a sender without a record.
+	FirstWaitingScrape func(sender uint64) (at int64, replica uint64, _ error)
 	// StoresSeries makes a checkpoint with held values keep the names from Stream.NameSeries. It needs cluster
 	// format 10.
 	StoresSeries bool
@@ -150,7 +153,7 @@ func (s *Session) readMark(key Key) ([]byte, error) {
 }
 
 // loadSender reads the record of a sender, and caches it for the session. For an unknown sender, it
-// returns a new record that holds only the cluster's current eviction watermark.
+// returns the result of newSenderRecord.
 func (s *Session) loadSender(id uint64) (*cachedSender, error) {
 	if c := s.sendersByID[id]; c != nil {
 		return c, nil
@@ -161,14 +164,35 @@ func (s *Session) loadSender(id uint64) (*cachedSender, error) {
 		return nil, err
 	}
 	c := &cachedSender{isStored: value != nil, lastWrite: Write{Key: key, Before: value, After: value}}
-	if !c.isStored {
-		c.watermarkAtCreation = s.store.ForgottenMs() * int64(time.Millisecond)
-	} else if c.senderRecord, err = decodeSender(value); err != nil {
+	if c.isStored {
+		c.senderRecord, err = decodeSender(value)
+	} else {
+		c.senderRecord, err = s.newSenderRecord(id)
+	}
+	if err != nil {
 		return nil, err
 	}
 	s.sendersByID[id] = c
 	return c, nil
 }
+
+// newSenderRecord returns a record with the cluster's current eviction watermark. It has a first point
+// only if a scrape of the sender is waiting, which a later point must not be mistaken for.
+func (s *Session) newSenderRecord(id uint64) (senderRecord, error) {
+	record := senderRecord{watermarkAtCreation: s.store.ForgottenMs() * int64(time.Millisecond)}
+	if s.FirstWaitingScrape == nil {
+		return record, nil
+	}
+
+	at, replica, err := s.FirstWaitingScrape(id)
+	if at > record.possibleDuplicateCutoff() { // an older scrape may be resent, and creates no record
+		record.firstPointAt, record.firstReplicaHash = at, replica
+	}
+	return record, err
+}
+
+// hasFirstPoint reports whether the sender has a record or a waiting scrape.
+func (c *cachedSender) hasFirstPoint() bool { return c.isStored || c.firstPointAt != 0 }
 
 // prepareWrite returns the compare-and-swap that stores the record's current contents.
 func (c *cachedSender) prepareWrite() *Write {
@@ -429,7 +453,9 @@ func (st *Stream) Change() (Change, error) {
 	}
 	switch first := state.firstAppliedPoint; {
 	case !sender.isStored:
-		sender.firstPointAt, sender.firstReplicaHash = first.timestamp, first.replicaHash
+		if !sender.hasFirstPoint() || first.timestamp < sender.firstPointAt {
+			sender.firstPointAt, sender.firstReplicaHash = first.timestamp, first.replicaHash
+		}
 		if st.previousSender != nil {
 			sender.senderRecord = *st.previousSender
 		}

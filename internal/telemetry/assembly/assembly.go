@@ -167,13 +167,15 @@ type Assembler struct {
 	busyHistograms         histogramList // histograms with pending or ready scrapes
 	sizeBytes              int
 	busyBytes              int // the share of busyHistograms in sizeBytes
-	targetsByID            map[targetID]target
+	newestScrapeAtByTarget map[targetID]int64
 	orphanSums             orphanSumCache
 	gaugeDeclaredAtByName  map[string]instant
 	numDrains              int  // calls to BeginDrain without EndDrain
 	isSealed               bool // see Seal
 	numAddCalls            uint64
 	epoch                  time.Time // origin of all instants
+
+	firstHistogramsBySender map[uint64]*histogram // see FirstWaitingScrape
 
 	isLogging         bool   // the caller acknowledges no sample before it is in the pending list
 	numBases          uint64 // calls to TakeBase
@@ -297,7 +299,8 @@ func (a *Assembler) createHistogram(s *Series, firstSampleAt int64, stored store
 	if a.histogramsByID == nil {
 		a.histogramsByID = make(map[seriesID]*histogram)
 		a.sameNameHistogramsByID = make(map[targetAndMetricName]*sameNameHistograms)
-		a.targetsByID = make(map[targetID]target)
+		a.newestScrapeAtByTarget = make(map[targetID]int64)
+		a.firstHistogramsBySender = make(map[uint64]*histogram)
 	}
 
 	h := &histogram{Series: *s, firstSampleAt: firstSampleAt, isGauge: a.orphanSums.takeGaugeMark(s)}
@@ -368,6 +371,7 @@ func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTime
 	if !isGauge && !a.isLogging {
 		h.queueProvisionalBaseline()
 	}
+	a.recordFirstPoint(h)
 
 	isInBatch = len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && !b.IsFull() && !a.mustWaitForOlderHistogram(h, now)
 	if isInBatch {
@@ -390,7 +394,8 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 	defer a.mu.Unlock()
 	for _, h := range b.histograms {
 		if !retry {
-			a.recordCheckpoint(h, h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline)
+			h.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline
+			h.sameNameHistograms.hasCheckpoint = true
 			h.dropOldestScrapes(&h.readyScrapes, h.numScrapesBeingCommitted)
 			a.markIfTrimmed(h)
 		}

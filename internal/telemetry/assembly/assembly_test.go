@@ -158,7 +158,7 @@ func TestAssembler_WaitsOnlyForTheFirstScrape(t *testing.T) {
 	f.send(1, "1=1", "1:[1 2][1 2 1]9")
 	f.send(1, "1=1", "")
 	f.wait(time.Hour, "")
-	if len(f.histogramsByID)+len(f.sameNameHistogramsByID)+len(f.targetsByID)+f.sizeBytes+f.busyBytes != 0 {
+	if len(f.histogramsByID)+len(f.sameNameHistogramsByID)+len(f.newestScrapeAtByTarget)+f.sizeBytes+f.busyBytes != 0 {
 		t.Errorf("after an hour: %d histograms, %d groups, %d bytes, want none", len(f.histogramsByID), len(f.sameNameHistogramsByID), f.sizeBytes)
 	}
 }

@@ -221,16 +221,27 @@ func TestAssembler_DelaysNoHistogramForALoneCount(t *testing.T) {
 	f.wantPoints("0:[1][0 0]")
 }
 
-// Package stream must know a target before it gets a metric name that has appeared in a later scrape.
-func TestAssembler_CommitsATargetsFirstScrapeFirst(t *testing.T) {
-	f, later := newCrashFixture(t), labelSet(1)
-	later.Stream.Group++
-	f.send(labelSet(0), 0, "inf=1")
-	f.finish(f.add(f.leader.Assembler, samples(later, 1, "inf=2"), f.now))
-	f.wait(5 * time.Second)
-	f.send(labelSet(0), 0, "1=1")
-	f.wait(quietPeriod + time.Second)
-	f.wantPoints("0:[1][1 0]1:[][2]")
+func TestAssembler_ReportsTheFirstWaitingScrape(t *testing.T) {
+	f, other := newCrashFixture(t), labelSet(2)
+	other.Replica++
+	want := func(wantAt int64, wantReplica uint64) {
+		t.Helper()
+		if at, replica := f.leader.FirstWaitingScrape(other.Stream.Sender.ID); at != wantAt || replica != wantReplica {
+			t.Errorf("FirstWaitingScrape = %d, %d, want %d, %d", at, replica, wantAt, wantReplica)
+		}
+	}
+
+	f.send(labelSet(0), 2, "inf=1")
+	f.send(labelSet(1), 1, "inf=1")
+	f.send(other, 0, "inf=1")
+	want(scrapeTime(1), labelSet(1).Replica)
+
+	f.wait(2 * quietPeriod)
+	want(0, 0)
+	f.wait(idleTimeout)
+	if n := len(f.leader.firstHistogramsBySender); n > 0 {
+		t.Errorf("%d first histograms have outlived their eviction", n)
+	}
 }
 
 func TestAssembler_LogsNoGaugeHistogram(t *testing.T) {

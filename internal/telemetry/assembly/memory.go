@@ -51,7 +51,7 @@ func (h *histogram) hasRoomInScrape(at int64) bool {
 // which the target has already delivered some samples.
 func (a *Assembler) countLaggingSamples(samples []Sample) int {
 	n := len(samples)
-	for n > 0 && samples[n-1].At > a.targetsByID[samples[n-1].Series.targetID()].newestScrapeAt {
+	for n > 0 && samples[n-1].At > a.newestScrapeAtByTarget[samples[n-1].Series.targetID()] {
 		n--
 	}
 	return n
@@ -129,8 +129,8 @@ func (h *histogram) unlink() {
 
 // removeHistogram removes an idle histogram.
 func (a *Assembler) removeHistogram(h *histogram) {
-	if a.targetsByID[h.targetID()].newestScrapeAt <= h.lastResolvedScrapeAt {
-		delete(a.targetsByID, h.targetID())
+	if a.newestScrapeAtByTarget[h.targetID()] <= h.lastResolvedScrapeAt {
+		delete(a.newestScrapeAtByTarget, h.targetID())
 	}
 	h.unlink()
 	a.index.set(h, LabelsHash{})

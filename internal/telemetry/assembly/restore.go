@@ -55,6 +55,7 @@ func (a *Assembler) Restore(list *pending.List, store Store, t time.Time) error 
 			h.restoreScrape(sc, now)
 			a.recordScrape(h, sc.At)
 		}
+		a.recordFirstPoint(h)
 		a.updateSizeAndIdleState(h)
 	}
 	return nil

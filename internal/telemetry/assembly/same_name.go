@@ -70,6 +70,10 @@ func (a *Assembler) addToSameNameSet(h *histogram, stored storedStream) {
 }
 
 func (a *Assembler) removeFromSameNameSet(h *histogram) {
+	if a.firstHistogramsBySender[h.Stream.Sender.ID] == h {
+		delete(a.firstHistogramsBySender, h.Stream.Sender.ID)
+	}
+
 	delete(h.sameNameHistograms.histograms, h)
 	if len(h.sameNameHistograms.histograms) == 0 {
 		delete(a.sameNameHistogramsByID, h.targetAndMetricName())
@@ -98,42 +102,64 @@ func (h *histogram) mayHaveMissedEarlierScrape() bool {
 	return h.mayBeOlder || !g.hadCheckpointBeforeLoad && h.firstSampleAt <= g.lastLateBucketSampleAt
 }
 
-// target holds the times of the scrapes of one target and Prometheus replica.
-type target struct {
-	firstScrapeAt, newestScrapeAt int64
-	hasCheckpoint                 bool // at least one of its histograms has a checkpoint
+// FirstWaitingScrape returns the time and replica of a target's first scrape, while a histogram of
+// that scrape waits for its first checkpoint. Otherwise it returns zeros. See stream.Session.
+func (a *Assembler) FirstWaitingScrape(sender uint64) (at int64, replica uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+
+	if h := a.firstHistogramsBySender[sender]; h != nil {
+		if at := a.firstPointTime(h); at != 0 {
+			return at, h.Replica
+		}
+	}
+	return 0, 0
+}
+
+// firstPointTime returns the time of the waiting scrape that may create the checkpoint of h, or 0.
+func (a *Assembler) firstPointTime(h *histogram) int64 {
+	if h.hasCheckpoint || a.isGauge(h) {
+		return 0
+	}
+	for sc := range h.waitingScrapes {
+		if sc.hasBuckets() {
+			return sc.scrapedAt
+		}
+	}
+	return 0
+}
+
+// recordFirstPoint updates firstHistogramsBySender after h has changed. As in package stream, the
+// replica that delivers first owns the target's first scrape.
+func (a *Assembler) recordFirstPoint(h *histogram) {
+	at := a.firstPointTime(h)
+	if at == 0 {
+		return
+	}
+
+	if first := a.firstHistogramsBySender[h.Stream.Sender.ID]; first != nil {
+		firstAt := a.firstPointTime(first)
+		if firstAt != 0 && (first.Replica != h.Replica || firstAt <= at) {
+			return
+		}
+	}
+	a.firstHistogramsBySender[h.Stream.Sender.ID] = h
 }
 
 // recordScrape is called for the first sample of each scrape of h.
 func (a *Assembler) recordScrape(h *histogram, at int64) {
-	t := a.targetsByID[h.targetID()]
-	t.firstScrapeAt = min(at, cmp.Or(t.firstScrapeAt, at))
-	t.newestScrapeAt = max(at, t.newestScrapeAt)
-	t.hasCheckpoint = t.hasCheckpoint || h.sameNameHistograms.hasCheckpoint
-	a.targetsByID[h.targetID()] = t
-}
-
-// recordCheckpoint is called after a commit of h.
-func (a *Assembler) recordCheckpoint(h *histogram, isProvisional bool) {
-	if h.hasCheckpoint {
-		return
-	}
-	h.hasCheckpoint = !isProvisional
-	h.sameNameHistograms.hasCheckpoint = true
-	a.recordScrape(h, h.readyScrapes[0].scrapedAt)
+	a.newestScrapeAtByTarget[h.targetID()] = max(at, a.newestScrapeAtByTarget[h.targetID()])
 }
 
 // mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram of its
-// metric name or its target. Package stream can recognise h as a new label set, or its name as new,
-// only after such a histogram has a checkpoint.
+// metric name. Package stream can recognise h as a new label set only after such a histogram has a
+// checkpoint.
 func (a *Assembler) mustWaitForOlderHistogram(h *histogram, now instant) bool {
 	g := h.sameNameHistograms
 	if g.hasCheckpoint || a.isSealed || h.hasOverdueScrape() || now-h.readyScrapes[0].firstArrivalAt >= partialScrapeTimeout {
 		return false
 	}
-
-	t := a.targetsByID[h.targetID()]
-	return h.firstSampleAt > g.firstSampleAt || a.isLogging && !t.hasCheckpoint && h.firstSampleAt > t.firstScrapeAt
+	return h.firstSampleAt > g.firstSampleAt
 }
 
 // stallTimeByTarget maps each target to the time of its oldest scrape that lacks expected samples.

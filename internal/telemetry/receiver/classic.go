@@ -73,6 +73,21 @@ func (rc *Receiver) commitRemoteWrite(ctx context.Context, token string, points 
 	return err
 }
 
+// firstWaitingScrape implements stream.Session.FirstWaitingScrape. Before cluster format 10, such a
+// scrape is committed at once, as a provisional baseline.
+func (rc *Receiver) firstWaitingScrape(ctx context.Context, sender uint64) (at int64, replica uint64, _ error) {
+	if !rc.hasPendingList() {
+		return 0, 0, nil
+	}
+
+	session, err := rc.leadingSession(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+	at, replica = session.FirstWaitingScrape(sender)
+	return at, replica, nil
+}
+
 // isRetried reports whether a sender repeats a request that has failed with err.
 func isRetried(err error) bool {
 	return err != nil && connect.CodeOf(err) != connect.CodeInvalidArgument

@@ -1,0 +1,108 @@
+package receiver
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	dto "github.com/prometheus/client_model/go"
+
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// nativeSeries returns a point of the native histogram nat on the node b, with all values in the zero bucket.
+func nativeSeries(at time.Time, count uint64, labels ...string) [][]byte {
+	h := &dto.Histogram{SampleCount: &count, ZeroCount: &count, ZeroThreshold: new(1e-9)}
+	return [][]byte{writetest.Histogram(writetest.Labels(append([]string{"__name__", "nat", "instance", "b"}, labels...)...), at, h)}
+}
+
+// A native histogram appears in a target's second scrape, while the first one still waits. Its first point must count.
+func TestFirstScrape_PrecedesALaterNativeHistogram(t *testing.T) {
+	for _, c := range []struct {
+		name        string
+		age, step   time.Duration
+		count       uint64
+		firstScrape string
+	}{
+		{"live", 0, 2 * time.Second, 2000, "1=1 +Inf=1"},
+		{"backlog", time.Hour, time.Minute, 20, "1=1 +Inf=1"},
+		{"slow total", time.Hour, time.Minute, 20, "1=1"},
+	} {
+		for _, changesLeader := range []bool{false, true} {
+			t.Run(fmt.Sprint(c.name, ", new leader ", changesLeader), func(t *testing.T) {
+				runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+					at := time.Now().Add(-c.age)
+					s.send(classicParts("b", at, c.firstScrape))
+					if changesLeader {
+						s.restart()
+					}
+
+					for k := range uint64(5) {
+						at = at.Add(c.step)
+						time.Sleep(time.Until(at))
+						s.send(nativeSeries(at, (k+1)*c.count))
+					}
+					s.wantCount("nat", window.Span{}, 5*c.count)
+				})
+			})
+		}
+	}
+}
+
+// The second replica of a pair delivers a native histogram of its own first scrape. Its old values must not count.
+func TestFirstScrape_BelongsToOneReplica(t *testing.T) {
+	runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+		at := time.Now().Add(-time.Minute)
+		s.send(classicParts("b", at, "1=1 +Inf=1", "__replica__", "x"))
+		s.send(nativeSeries(at.Add(3*time.Second), 20, "__replica__", "y"))
+		s.send(nativeSeries(at.Add(18*time.Second), 40, "__replica__", "y"))
+
+		s.send(nativeSeries(at, 18, "__replica__", "x"))
+		s.send(nativeSeries(at.Add(15*time.Second), 38, "__replica__", "x"))
+		s.wantCount("nat", window.Span{}, 20)
+	})
+}
+
+// A classic histogram of a later scrape is committed first, because the first scrape still receives buckets.
+func TestFirstScrape_PrecedesALaterClassicHistogram(t *testing.T) {
+	runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+		at := time.Now().Add(-time.Hour)
+		s.send(classicParts("b", at, "+Inf=1"))
+		for k := range 3 {
+			labels := writetest.Labels("__name__", "later_bucket", "instance", "b", "le", "+Inf")
+			s.send([][]byte{writetest.Sample(labels, at.Add(time.Duration(3+k)*time.Minute), float64(20+20*k))})
+		}
+		time.Sleep(5 * time.Second)
+		s.send(classicParts("b", at, "1=1"))
+		s.wantCount("later", window.Span{}, 60)
+	})
+}
+
+// These waiting scrapes do not show that the native histogram was absent, so its first point is a baseline.
+func TestFirstScrape_NeedsAnEarlierBucket(t *testing.T) {
+	h := &dto.Histogram{Bucket: []*dto.Bucket{{UpperBound: new(1.0)}}}
+	for name, waiting := range map[string]func(at time.Time) [][]byte{
+		"same scrape": func(at time.Time) [][]byte { return classicParts("b", at, "+Inf=1") },
+		"later scrape": func(at time.Time) [][]byte {
+			return classicParts("b", at.Add(time.Second), "+Inf=1", "__replica__", "y")
+		},
+		"stale marker": func(at time.Time) [][]byte {
+			return writetest.StaleClassic("lat", at.Add(-time.Minute), h, "instance", "b")[:1]
+		},
+		"gauge": func(at time.Time) [][]byte {
+			mark := writetest.Sample(writetest.Labels("__name__", "lat_gcount", "instance", "b"), at.Add(-time.Minute), 1)
+			return append(classicParts("b", at.Add(-time.Minute), "+Inf=1"), mark)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+				at := time.Now().Add(-time.Minute)
+				s.send(waiting(at))
+				s.send(nativeSeries(at, 20))
+				s.send(nativeSeries(at.Add(15*time.Second), 40))
+				s.wantCount("nat", window.Span{}, 20)
+			})
+		})
+	}
+}
