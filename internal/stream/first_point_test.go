@@ -102,7 +102,7 @@ func TestSession_IgnoresAWaitingScrapeUpToTheWatermark(t *testing.T) {
 	store.forgottenMs = noon.UnixMilli()
 	for age, want := range map[time.Duration]bool{0: false, -time.Millisecond: true} {
 		s := NewSession(store, store.now, nil)
-		s.FirstWaitingScrape = func(uint64) (int64, uint64, error) { return noon.Add(-age).UnixNano(), 1, nil }
+		s.FirstWaitingScrape = func(Source) (int64, uint64, error) { return noon.Add(-age).UnixNano(), 1, nil }
 		if sender, err := s.loadSender(1); err != nil || sender.hasFirstPoint() != want {
 			t.Errorf("loadSender with a scrape %v before the watermark = %+v, %v, want a first point: %v", age, sender, err, want)
 		}

@@ -110,9 +110,9 @@ type Session struct {
 	ScrapedUntil func(source Source, t int64) int64
 	// DownSince, if not nil, is Monitor.DownSince. Without it, a large warm-up is left out.
 	DownSince func(source Source, at int64) int64
-	// FirstWaitingScrape, if not nil, returns the time and replica of a sender's first scrape that the leader has
-	// received but not committed, or zeros. It is called only for a sender without a record.
-	FirstWaitingScrape func(sender uint64) (at int64, replica uint64, _ error)
+	// FirstWaitingScrape, if not nil, returns the time and replica of a source's oldest scrape that waits to create a
+	// checkpoint, or zeros. The replica 0 selects the one that has delivered first.
+	FirstWaitingScrape func(Source) (at int64, replica uint64, _ error)
 	// StoresSeries makes a checkpoint with held values keep the names from Stream.NameSeries. It needs cluster
 	// format 10.
 	StoresSeries bool
@@ -153,7 +153,7 @@ func (s *Session) readMark(key Key) ([]byte, error) {
 }
 
 // loadSender reads the record of a sender, and caches it for the session. For an unknown sender, it
-// returns the result of newSenderRecord.
+// returns a new record with the cluster's current eviction watermark.
 func (s *Session) loadSender(id uint64) (*cachedSender, error) {
 	if c := s.sendersByID[id]; c != nil {
 		return c, nil
@@ -164,31 +164,43 @@ func (s *Session) loadSender(id uint64) (*cachedSender, error) {
 		return nil, err
 	}
 	c := &cachedSender{isStored: value != nil, lastWrite: Write{Key: key, Before: value, After: value}}
-	if c.isStored {
-		c.senderRecord, err = decodeSender(value)
-	} else {
-		c.senderRecord, err = s.newSenderRecord(id)
+	if !c.isStored {
+		c.watermarkAtCreation = s.store.ForgottenMs() * int64(time.Millisecond)
+	} else if c.senderRecord, err = decodeSender(value); err != nil {
+		return nil, err
 	}
-	if err != nil {
+	if err := s.addWaitingScrape(id, c); err != nil {
 		return nil, err
 	}
 	s.sendersByID[id] = c
 	return c, nil
 }
 
-// newSenderRecord returns a record with the cluster's current eviction watermark. It has a first point
-// only if a scrape of the sender is waiting, which a later point must not be mistaken for.
-func (s *Session) newSenderRecord(id uint64) (senderRecord, error) {
-	record := senderRecord{watermarkAtCreation: s.store.ForgottenMs() * int64(time.Millisecond)}
-	if s.FirstWaitingScrape == nil {
-		return record, nil
+// addWaitingScrape gives a record the first point that it will get from a scrape that the leader has
+// received, but not yet committed. Otherwise a later point could pass for the sender's first scrape.
+func (s *Session) addWaitingScrape(id uint64, c *cachedSender) error {
+	if s.FirstWaitingScrape == nil || c.isStored && c.firstReplicaHash == 0 {
+		return nil
 	}
 
-	at, replica, err := s.FirstWaitingScrape(id)
-	if at > record.possibleDuplicateCutoff() { // an older scrape may be resent, and creates no record
-		record.firstPointAt, record.firstReplicaHash = at, replica
+	at, replica, err := s.FirstWaitingScrape(Source{Sender: id, Replica: c.firstReplicaHash})
+	switch {
+	case err != nil:
+		return err
+	case at <= c.possibleDuplicateCutoff(): // such a scrape may be resent, and creates no checkpoint
+	case c.isStored:
+		c.addEarlierScrape(pointTimeAndReplica{at, replica})
+	default:
+		c.firstPointAt, c.firstReplicaHash = at, replica
 	}
-	return record, err
+	return nil
+}
+
+// addEarlierScrape corrects the time of a target's first scrape, which a slower shard may deliver after a later one.
+func (c *cachedSender) addEarlierScrape(p pointTimeAndReplica) {
+	if p.replicaHash != 0 && p.replicaHash == c.firstReplicaHash && c.firstPointAt-p.timestamp < int64(scrapeSlack) {
+		c.firstPointAt = min(c.firstPointAt, p.timestamp)
+	}
 }
 
 // hasFirstPoint reports whether the sender has a record or a waiting scrape.
@@ -460,9 +472,8 @@ func (st *Stream) Change() (Change, error) {
 			sender.senderRecord = *st.previousSender
 		}
 		sender.attributeHashes = st.id.Sender.Attributes
-	case isUnlinked && first.replicaHash != 0 && first.replicaHash == sender.firstReplicaHash && sender.firstPointAt-first.timestamp < int64(scrapeSlack):
-		// The target's first scrape may arrive after a later one, from a slower shard.
-		sender.firstPointAt = min(sender.firstPointAt, first.timestamp)
+	case isUnlinked:
+		sender.addEarlierScrape(first)
 	}
 	sender.lastRestartAt = max(sender.lastRestartAt, state.lastRestartAt)
 	c.Sender = sender.prepareWrite()

@@ -175,7 +175,7 @@ type Assembler struct {
 	numAddCalls            uint64
 	epoch                  time.Time // origin of all instants
 
-	firstHistogramsBySender map[uint64]*histogram // see FirstWaitingScrape
+	firstHistogramsBySource map[stream.Source]*histogram // see FirstWaitingScrape
 
 	isLogging         bool   // the caller acknowledges no sample before it is in the pending list
 	numBases          uint64 // calls to TakeBase
@@ -300,7 +300,7 @@ func (a *Assembler) createHistogram(s *Series, firstSampleAt int64, stored store
 		a.histogramsByID = make(map[seriesID]*histogram)
 		a.sameNameHistogramsByID = make(map[targetAndMetricName]*sameNameHistograms)
 		a.newestScrapeAtByTarget = make(map[targetID]int64)
-		a.firstHistogramsBySender = make(map[uint64]*histogram)
+		a.firstHistogramsBySource = make(map[stream.Source]*histogram)
 	}
 
 	h := &histogram{Series: *s, firstSampleAt: firstSampleAt, isGauge: a.orphanSums.takeGaugeMark(s)}

@@ -226,7 +226,7 @@ func TestAssembler_ReportsTheFirstWaitingScrape(t *testing.T) {
 	other.Replica++
 	want := func(wantAt int64, wantReplica uint64) {
 		t.Helper()
-		if at, replica := f.leader.FirstWaitingScrape(other.Stream.Sender.ID); at != wantAt || replica != wantReplica {
+		if at, replica := f.leader.FirstWaitingScrape(stream.Source{Sender: other.Stream.Sender.ID}); at != wantAt || replica != wantReplica {
 			t.Errorf("FirstWaitingScrape = %d, %d, want %d, %d", at, replica, wantAt, wantReplica)
 		}
 	}
@@ -239,7 +239,7 @@ func TestAssembler_ReportsTheFirstWaitingScrape(t *testing.T) {
 	f.wait(2 * quietPeriod)
 	want(0, 0)
 	f.wait(idleTimeout)
-	if n := len(f.leader.firstHistogramsBySender); n > 0 {
+	if n := len(f.leader.firstHistogramsBySource); n > 0 {
 		t.Errorf("%d first histograms have outlived their eviction", n)
 	}
 }

@@ -70,8 +70,10 @@ func (a *Assembler) addToSameNameSet(h *histogram, stored storedStream) {
 }
 
 func (a *Assembler) removeFromSameNameSet(h *histogram) {
-	if a.firstHistogramsBySender[h.Stream.Sender.ID] == h {
-		delete(a.firstHistogramsBySender, h.Stream.Sender.ID)
+	for _, source := range h.sources() {
+		if a.firstHistogramsBySource[source] == h {
+			delete(a.firstHistogramsBySource, source)
+		}
 	}
 
 	delete(h.sameNameHistograms.histograms, h)
@@ -102,13 +104,12 @@ func (h *histogram) mayHaveMissedEarlierScrape() bool {
 	return h.mayBeOlder || !g.hadCheckpointBeforeLoad && h.firstSampleAt <= g.lastLateBucketSampleAt
 }
 
-// FirstWaitingScrape returns the time and replica of a target's first scrape, while a histogram of
-// that scrape waits for its first checkpoint. Otherwise it returns zeros. See stream.Session.
-func (a *Assembler) FirstWaitingScrape(sender uint64) (at int64, replica uint64) {
+// FirstWaitingScrape implements stream.Session.FirstWaitingScrape.
+func (a *Assembler) FirstWaitingScrape(source stream.Source) (at int64, replica uint64) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	if h := a.firstHistogramsBySender[sender]; h != nil {
+	if h := a.firstHistogramsBySource[source]; h != nil {
 		if at := a.firstPointTime(h); at != 0 {
 			return at, h.Replica
 		}
@@ -129,21 +130,27 @@ func (a *Assembler) firstPointTime(h *histogram) int64 {
 	return 0
 }
 
-// recordFirstPoint updates firstHistogramsBySender after h has changed. As in package stream, the
-// replica that delivers first owns the target's first scrape.
+// sources returns the keys under which h may be in Assembler.firstHistogramsBySource.
+func (h *histogram) sources() [2]stream.Source {
+	return [...]stream.Source{{Sender: h.Stream.Sender.ID, Replica: h.Replica}, {Sender: h.Stream.Sender.ID}}
+}
+
+// recordFirstPoint updates firstHistogramsBySource after h has changed.
 func (a *Assembler) recordFirstPoint(h *histogram) {
 	at := a.firstPointTime(h)
 	if at == 0 {
 		return
 	}
 
-	if first := a.firstHistogramsBySender[h.Stream.Sender.ID]; first != nil {
-		firstAt := a.firstPointTime(first)
-		if firstAt != 0 && (first.Replica != h.Replica || firstAt <= at) {
-			return
+	for _, source := range h.sources() {
+		if first := a.firstHistogramsBySource[source]; first != nil {
+			firstAt := a.firstPointTime(first)
+			if firstAt != 0 && (first.Replica != h.Replica || firstAt <= at) {
+				continue
+			}
 		}
+		a.firstHistogramsBySource[source] = h
 	}
-	a.firstHistogramsBySender[h.Stream.Sender.ID] = h
 }
 
 // recordScrape is called for the first sample of each scrape of h.

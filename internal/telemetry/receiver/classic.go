@@ -75,7 +75,7 @@ func (rc *Receiver) commitRemoteWrite(ctx context.Context, token string, points 
 
 // firstWaitingScrape implements stream.Session.FirstWaitingScrape. Before cluster format 10, such a
 // scrape is committed at once, as a provisional baseline.
-func (rc *Receiver) firstWaitingScrape(ctx context.Context, sender uint64) (at int64, replica uint64, _ error) {
+func (rc *Receiver) firstWaitingScrape(ctx context.Context, source stream.Source) (at int64, replica uint64, _ error) {
 	if !rc.hasPendingList() {
 		return 0, 0, nil
 	}
@@ -84,7 +84,7 @@ func (rc *Receiver) firstWaitingScrape(ctx context.Context, sender uint64) (at i
 	if err != nil {
 		return 0, 0, err
 	}
-	at, replica = session.FirstWaitingScrape(sender)
+	at, replica = session.FirstWaitingScrape(source)
 	return at, replica, nil
 }
 

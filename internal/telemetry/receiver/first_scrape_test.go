@@ -106,3 +106,18 @@ func TestFirstScrape_NeedsAnEarlierBucket(t *testing.T) {
 		})
 	}
 }
+
+// A faster shard has created the sender's record from the second scrape. Its held first point must count as soon as the
+// first scrape has arrived, because the backlog outruns the patience for it before that scrape is committed.
+func TestFirstScrape_ConfirmsAHeldNativeHistogram(t *testing.T) {
+	runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+		at := time.Now().Add(-time.Hour)
+		s.send(nativeSeries(at.Add(time.Minute), 20, "__replica__", "x"))
+		s.send(classicParts("b", at, "1=1 +Inf=1", "__replica__", "y"))
+		s.send(classicParts("b", at, "1=1 +Inf=1", "__replica__", "x"))
+		for k := uint64(2); k <= 5; k++ {
+			s.send(nativeSeries(at.Add(time.Duration(k)*time.Minute), 20*k, "__replica__", "x"))
+		}
+		s.wantCount("nat", window.Span{}, 100)
+	})
+}
