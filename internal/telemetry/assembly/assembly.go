@@ -175,7 +175,9 @@ type Assembler struct {
 	numAddCalls            uint64
 	epoch                  time.Time // origin of all instants
 
-	firstHistogramsBySource map[stream.Source]*histogram // see FirstWaitingScrape
+	// These maps hold the histogram whose waiting first point is the oldest; see recordFirstPoint.
+	firstHistogramsBySource map[stream.Source]*histogram
+	firstHistogramsByStream map[stream.Key]*histogram
 
 	isLogging         bool   // the caller acknowledges no sample before it is in the pending list
 	numBases          uint64 // calls to TakeBase
@@ -300,6 +302,7 @@ func (a *Assembler) createHistogram(s *Series, firstSampleAt int64, stored store
 		a.histogramsByID = make(map[seriesID]*histogram)
 		a.sameNameHistogramsByID = make(map[targetAndMetricName]*sameNameHistograms)
 		a.newestScrapeAtByTarget = make(map[targetID]int64)
+		a.firstHistogramsByStream = make(map[stream.Key]*histogram)
 		a.firstHistogramsBySource = make(map[stream.Source]*histogram)
 	}
 
@@ -394,8 +397,7 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 	defer a.mu.Unlock()
 	for _, h := range b.histograms {
 		if !retry {
-			h.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline
-			h.sameNameHistograms.hasCheckpoint = true
+			a.recordCheckpoint(h, h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline)
 			h.dropOldestScrapes(&h.readyScrapes, h.numScrapesBeingCommitted)
 			a.markIfTrimmed(h)
 		}

@@ -121,3 +121,27 @@ func TestFirstScrape_ConfirmsAHeldNativeHistogram(t *testing.T) {
 		s.wantCount("nat", window.Span{}, 100)
 	})
 }
+
+// The replica x owns the target, but y finishes its backlog first. The first 2 minutes of y are superseded, so a
+// baseline from y would lose them.
+func TestFirstScrape_PrecedesTheBacklogOfAnotherReplica(t *testing.T) {
+	for _, changesLeader := range []bool{false, true} {
+		runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+			at := time.Now().Add(-time.Hour)
+			send := func(replica string, offset time.Duration, format string) {
+				for k := range 5 {
+					s.send(classicParts("b", at.Add(offset+time.Duration(k)*time.Minute), fmt.Sprintf(format, 10*k+100), "__replica__", replica))
+				}
+			}
+
+			send("x", 0, "+Inf=%d")
+			send("y", time.Second, "1=%d +Inf=%[1]d")
+			if changesLeader {
+				s.restart()
+			}
+			time.Sleep(5 * time.Second)
+			send("x", 0, "1=%d")
+			s.wantCount("lat", window.Span{}, 40)
+		})
+	}
+}
