@@ -274,8 +274,10 @@ func (sc *scrape) findSample(le float64) (int, bool) {
 	return i, i < len(sc.samples) && sc.samples[i].le == le
 }
 
+func (v scrapeSample) isBucket() bool { return !v.isCount && v.le != sumEdge }
+
 func (sc *scrape) hasBuckets() bool {
-	return slices.ContainsFunc(sc.samples, func(v scrapeSample) bool { return !v.isStale && !v.isCount && v.le != sumEdge })
+	return slices.ContainsFunc(sc.samples, func(v scrapeSample) bool { return !v.isStale && v.isBucket() })
 }
 
 // nonStaleValueAtEdge returns the sample value at edge le. It returns false if the sample is
@@ -348,7 +350,7 @@ func (h *histogram) classifyOldestScrape(stalls stallTimeByTarget, now instant, 
 	if !isOverdue && h.isInConflict(sc) && now-sc.quietPeriodStartedAt < quietPeriod {
 		return 0, false // the samples of the other series may follow
 	}
-	if sc.isEndMarker() && (!sc.samples[len(sc.samples)-1].isCount || !h.expectsInfBucket()) {
+	if sc.isEndMarker() && !h.isFirstScrapeWithoutBuckets(sc) && (!sc.totalSample().isCount || !h.expectsInfBucket()) {
 		return Complete, true
 	}
 	if h.changesExpectedEdges(sc) {
@@ -401,9 +403,15 @@ func (h *histogram) isComplete(sc *scrape) bool {
 }
 
 // isFirstScrapeWithoutBuckets reports whether only _sum and _count have arrived of a histogram whose
-// buckets are not known.
+// buckets are not known. Their stale markers end nothing yet, because slower shards may hold all its buckets.
 func (h *histogram) isFirstScrapeWithoutBuckets(sc *scrape) bool {
-	return !h.edgesLearnedFromScrape && !sc.isEndMarker() && !sc.hasBuckets()
+	if h.edgesLearnedFromScrape {
+		return false
+	}
+	if sc.isEndMarker() {
+		return !slices.ContainsFunc(sc.samples, scrapeSample.isBucket)
+	}
+	return !sc.hasBuckets()
 }
 
 // changesExpectedEdges reports whether sc may have a new set of buckets, so that the expected edges

@@ -145,3 +145,26 @@ func TestFirstScrape_PrecedesTheBacklogOfAnotherReplica(t *testing.T) {
 		})
 	}
 }
+
+// The shard with _count delivers the whole life of a process before another shard delivers any bucket.
+func TestFirstScrape_OutlastsAStaleCount(t *testing.T) {
+	for name, countsArrive := range map[string]bool{"all counts": true, "only the stale marker": false} {
+		t.Run(name, func(t *testing.T) {
+			runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+				at := time.Now().Add(-time.Hour)
+				stale := writetest.StaleClassic("lat", at.Add(3*time.Minute), new(dto.Histogram), "instance", "b") // +Inf, _sum, _count
+				for k := 0; k < 3 && countsArrive; k++ {
+					s.send(classicParts("b", at.Add(time.Duration(k)*time.Minute), fmt.Sprint("count=", 10*k)))
+				}
+				s.send(stale[2:])
+
+				time.Sleep(3 * time.Second)
+				for k := range 3 {
+					s.send(classicParts("b", at.Add(time.Duration(k)*time.Minute), fmt.Sprintf("+Inf=%d sum=%[1]d", 10*k)))
+				}
+				s.send(stale[:2])
+				s.wantCount("lat", window.Span{}, 20)
+			})
+		})
+	}
+}
