@@ -463,7 +463,9 @@ func (st *Stream) Change() (Change, error) {
 	if err != nil {
 		return Change{}, err
 	}
-	switch first := state.firstAppliedPoint; {
+
+	first := state.firstAppliedPoint
+	switch {
 	case !sender.isStored:
 		if !sender.hasFirstPoint() || first.timestamp < sender.firstPointAt {
 			sender.firstPointAt, sender.firstReplicaHash = first.timestamp, first.replicaHash
