@@ -588,24 +588,93 @@ func TestErasure_KeepsTheEffectOfDeletes(t *testing.T) {
 	}
 }
 
-func TestErasure_ExpandsNoPatternOfManyValues(t *testing.T) {
-	for pattern, blocksAll := range map[string]bool{"user-[0-9]+": false, "user-[0-9]+|secret": true} {
+// A pattern that matches too many values to list loses its letters. It still blocks them, also after a further erasure.
+func TestErasure_MasksAPatternOfManyValues(t *testing.T) {
+	for name, remove := range map[string]func(*erasureDB){
+		"part":         func(db *erasureDB) { db.delete(`lat{user=~".*secret/.*"}`) },
+		"alternatives": func(db *erasureDB) { db.delete(`lat{user=~"/secret/[0-9]+|\"x"}`) },
+		"nodes":        func(db *erasureDB) { db.delete("lat{*}", "secret-[0-9]*") },
+	} {
 		db := newErasureDB(t)
-		series := []string{"lat web"}
+		db.maxErasedNames = 100
+		series := []string{`lat{user="b"} web`}
 		for i := range maxExpandedValues + 1 {
-			series = append(series, fmt.Sprintf(`lat{user="user-%d"} web`, i))
-		}
-		if blocksAll {
-			series = append(series, `lat{user="secret"} web`)
+			series = append(series, fmt.Sprintf(`lat{user="/secret/%d"} secret-%[1]d`, i))
 		}
 		db.write(series...)
-		db.delete(fmt.Sprintf("lat{user=~%q}", pattern))
+		remove(db)
+		db.sweep(nil)
+		db.wantNoSecret()
+
+		db.write(series[1])
+		db.delete(`lat{user="/secret/0"}`)
+		db.sweep(nil)
+		if !db.isBlocked(`lat{user="/secret/7"}`, "secret-7") || db.isBlocked(`lat{user="b"}`, "web") {
+			t.Errorf("%s: the deletes are %v, want them to select only the erased series", name, db.Deletes())
+		}
+	}
+}
+
+// An exception keeps its effect on the values that were erased earlier.
+func TestErasure_KeepsTheEffectOfAnException(t *testing.T) {
+	for _, pattern := range []string{"/api/.*", "/api/(a|b|secret)"} {
+		db := newErasureDB(t)
+		db.write(`lat{path="/api/a"} web`, `lat{path="/api/b"} web`, `lat{path="/api/secret"} web`, `lat{path="/junk"} web`)
+		db.delete(fmt.Sprintf("lat{path!~%q}", pattern))
+		db.sweep(nil)
+		db.delete(`lat{path="/api/secret"}`)
 		db.sweep(nil)
 
 		db.wantNoSecret()
-		if !db.isBlocked(`lat{user="user-7"}`, "web") || db.isBlocked("lat", "web") != blocksAll {
-			t.Errorf("the deletes after %s are %v", pattern, db.Deletes())
+		if !db.isBlocked(`lat{path="/junk"}`, "web") || db.isBlocked(`lat{path="/api/a"}`, "web") {
+			t.Errorf("%s: the deletes are %v, want them to select only the erased series", pattern, db.Deletes())
 		}
+	}
+}
+
+func TestErasure_TakesNamesOutOfRepeatedPatterns(t *testing.T) {
+	for name, remove := range map[string]func(*erasureDB){
+		"one value": func(db *erasureDB) { db.delete(`lat{user=~"secret@example.org"}`) },
+		"list":      func(db *erasureDB) { db.deleteLastMinute(`lat{user=~"secret@example.org|bob"}`) },
+		"group":     func(db *erasureDB) { db.deleteLastMinute(`lat{user=~"(?:secret|bob).*"}`) },
+		"wildcard":  func(db *erasureDB) { db.delete("lat{*}", "secret*") },
+	} {
+		db := newErasureDB(t)
+		db.write(`lat{user="bob"} web`, `lat{user="other"} web`)
+		db.nowSecs += 600
+		db.write(`lat{user="secret@example.org"} secret-1`, `lat{user="bob"} web`)
+		for range 2 {
+			remove(db)
+			db.sweep(nil)
+			db.wantNoSecret()
+		}
+		if !db.isBlocked(`lat{user="secret@example.org"}`, "secret-1") || db.isBlocked(`lat{user="other"}`, "web") {
+			t.Errorf("%s: the deletes are %v, want them to select only the deleted series", name, db.Deletes())
+		}
+
+		entries := len(db.log)
+		db.sweep(nil)
+		if len(db.log) > entries {
+			t.Errorf("%s: a sweep with nothing to do has logged an entry", name)
+		}
+	}
+}
+
+func TestErasure_KeepsThePatternsOfStoredNames(t *testing.T) {
+	db := newErasureDB(t)
+	db.write(`lat{user="ann-1"} web-1`, `lat{user="bob-1"} web-1`)
+	db.nowSecs += 600
+	db.write(`lat{user="ann-1"} web-1`, `lat{user="bob-1"} web-1`)
+	db.deleteLastMinute(`lat{user=~"(?:ann|bob)-[0-9]+"}`, "web-*")
+	db.deleteLastMinute(`lat{user=~"a[nm]+-(1)|"}`)
+	if len(db.Deletes()) != 2 {
+		t.Fatalf("the deletes are %v, want two", db.Deletes())
+	}
+
+	entries := len(db.log)
+	db.sweep(nil)
+	if len(db.log) > entries {
+		t.Errorf("the sweep has changed the deletes to %v", db.Deletes())
 	}
 }
 

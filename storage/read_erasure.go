@@ -223,13 +223,14 @@ func (s *nameScanner) countKeptNodes() error {
 }
 
 func (s *nameScanner) findStaleRecords() error {
-	for _, d := range s.snapshotState.pastDeletes {
-		unknown, err := s.findUnknownNodes(d.Nodes)
-		if err != nil {
-			return err
-		}
-		s.unused.hasStaleRecords = s.unused.hasStaleRecords || len(unknown) > 0
+	none := newEraseScope()
+	rewritten, err := (&historyRewriter{view: s.view, eraseScope: &none}).rewrite(s.snapshotState.pastDeletes)
+	if err != nil {
+		return err
 	}
+	s.unused.hasStaleRecords = !slices.EqualFunc(rewritten, s.snapshotState.pastDeletes, func(a, b Deletion) bool {
+		return a.Metric == b.Metric && slices.Equal(a.Nodes, b.Nodes)
+	})
 
 	for _, r := range s.snapshotState.quarantineRules {
 		isStale, err := s.isStaleRule(s.ctx, &r)

@@ -20,7 +20,11 @@ import (
 // pending. The logical result must not depend on what this member has archived, or on its totals.
 type eraser struct {
 	*rowTx
+	eraseScope
+}
 
+// eraseScope describes the metrics and nodes that an entry erases.
+type eraseScope struct {
 	metrics       []*metric // sorted by number; resident, or loaded from the archive
 	metricNumbers rows.NodeSet
 	nodeNumbers   rows.NodeSet
@@ -29,6 +33,10 @@ type eraser struct {
 	families map[string]*erasedFamily // by name, for metrics and shadows alike
 	// texts holds the erased nodes and label values, and the metric and label names that have gone with them.
 	texts map[string]bool
+}
+
+func newEraseScope() eraseScope {
+	return eraseScope{families: make(map[string]*erasedFamily), texts: make(map[string]bool)}
 }
 
 // erasedFamily describes the label sets that one name loses.
@@ -50,7 +58,7 @@ func (f *erasedFamily) isLabelGone(label string) bool {
 func (w *archiveWriter) eraseNames(e *Entry, beforeCommit func()) (*loadedFile, error) {
 	loaded := new(loadedFile)
 	return loaded, w.update(func(tx *rowTx) error {
-		x := &eraser{rowTx: tx, families: make(map[string]*erasedFamily), texts: make(map[string]bool)}
+		x := &eraser{rowTx: tx, eraseScope: newEraseScope()}
 		if err := x.readNames(e.Erased); err != nil {
 			return err
 		}
@@ -147,24 +155,26 @@ func (x *eraser) sortedFamilies() []*erasedFamily {
 	return lists.Map(slices.Sorted(maps.Keys(x.families)), func(name string) *erasedFamily { return x.families[name] })
 }
 
-// eachMetricOf visits all metrics of a name, or all its shadows, until visit returns errFound.
-func (x *eraser) eachMetricOf(name string, visit visitSets) error {
-	r, err := x.view.readFamily(context.Background(), name, seesAllMetrics)
-	if err == nil {
-		_, err = wasFound(r.each(anyTime, visit))
+// eachMetricExcept visits the metrics of a name, or its shadows, that are not skipped, until visit returns errFound.
+func (v *view) eachMetricExcept(name string, skipped *rows.NodeSet, visit visitSets) error {
+	r, err := v.readFamily(context.Background(), name, seesAllMetrics)
+	if err != nil {
+		return err
 	}
-	return err
-}
 
-// eachRemainingMetricOf is eachMetricOf without the erased metrics.
-func (x *eraser) eachRemainingMetricOf(name string, visit visitSets) error {
-	return x.eachMetricOf(name, func(sets labelSets, positions *rows.NodeSet) error {
-		x.catalogue.keepWhere(positions, func(p uint32) bool { return !x.metricNumbers.Has(sets.numberAt(p)) })
+	_, err = wasFound(r.each(anyTime, func(sets labelSets, positions *rows.NodeSet) error {
+		v.catalogue.keepWhere(positions, func(p uint32) bool { return !skipped.Has(sets.numberAt(p)) })
 		if positions.Count == 0 {
 			return nil
 		}
 		return visit(sets, positions)
-	})
+	}))
+	return err
+}
+
+// eachRemainingMetricOf is eachMetricExcept without the erased metrics.
+func (x *eraser) eachRemainingMetricOf(name string, visit visitSets) error {
+	return x.view.eachMetricExcept(name, &x.metricNumbers, visit)
 }
 
 // findGoneNames narrows the gone names, labels and units of each family to those that no other metric has.

@@ -59,10 +59,10 @@ func (d Dictionary) Reveal(text string) string {
 
 var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// Equality returns the condition that a label has a value, in the syntax of a selector.
-func Equality(label, value string) string { return label + "=" + quote(value) }
-
-func quote(value string) string { return `"` + valueEscaper.Replace(value) + `"` }
+// Condition returns a condition on a label, such as user!="a", in the syntax of a selector.
+func Condition(label, operator, value string) string {
+	return label + operator + `"` + valueEscaper.Replace(value) + `"`
+}
 
 // ReplaceInSelector returns a canonical selector after replace has been applied to its name, its label names without
 // the resource prefix, and the non-empty values of its operators = and !=. If the result exceeds the limits of a
@@ -87,7 +87,7 @@ func ReplaceInSelector(selector string, replace func(string) string) string {
 	var conditions []string
 	if metric, isClosed := sel.Metric(); isClosed {
 		for _, l := range metric.Labels() {
-			conditions = append(conditions, Equality(replaceLabel(l.Name), replaceValue(l.Value)))
+			conditions = append(conditions, Condition(replaceLabel(l.Name), "=", replaceValue(l.Value)))
 		}
 	} else {
 		for _, c := range sel.Conditions() {
@@ -96,9 +96,9 @@ func ReplaceInSelector(selector string, replace func(string) string) string {
 			case parts.Pattern != "" || parts.Values[0] == "":
 				conditions = append(conditions, label+strings.TrimPrefix(c.String(), c.Label()))
 			case parts.Negated:
-				conditions = append(conditions, label+"!="+quote(replace(parts.Values[0])))
+				conditions = append(conditions, Condition(label, "!=", replace(parts.Values[0])))
 			default:
-				conditions = append(conditions, Equality(label, replace(parts.Values[0])))
+				conditions = append(conditions, Condition(label, "=", replace(parts.Values[0])))
 			}
 		}
 		conditions = append(conditions, "*")
