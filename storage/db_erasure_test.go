@@ -701,21 +701,29 @@ func TestErasure_NodeNameStaysAName(t *testing.T) {
 	}
 }
 
-func TestErasure_KeepsBucketEdges(t *testing.T) {
-	db := newErasureDB(t)
-	var record layout.Record
-	record.Add("web", db.nowSecs, []float64{1, 2})
-	key := layout.Key("secret")
-	db.write("secret web")
-	db.apply(&Entry{Kind: KindMarked, Marked: []Marked{{Marks: []Mark{{Key: key, Value: record.Encode()}}}}})
-	db.delete("secret")
-	db.archiveAll()
-	db.sweep(nil)
+func TestErasure_KeepsOnlyRecentBucketEdges(t *testing.T) {
+	for _, isArchived := range []bool{false, true} {
+		db := newErasureDB(t)
+		var keys []MarkKey
+		var record layout.Record
+		for _, name := range []string{"secret_old", "secret_recent"} {
+			db.nowSecs += int64(keptLayoutAge.Seconds())
+			record.Add("web", db.nowSecs, []float64{1, 2})
+			keys = append(keys, layout.Key(window.Metric(name)))
+			db.write(name + " web")
+			db.apply(&Entry{Kind: KindMarked, Marked: []Marked{{Marks: []Mark{{Key: keys[len(keys)-1], Value: record.Encode()}}}}})
+			db.delete(name)
+		}
+		if isArchived {
+			db.archiveAll()
+		}
+		db.sweep(nil)
 
-	if values, err := db.Marks(ctx, []MarkKey{key}); err != nil || !bytes.Equal(values[0], record.Encode()) {
-		t.Errorf("Marks = %x, %v, want the record", values, err)
+		if values, err := db.Marks(ctx, keys); err != nil || values[0] != nil || !bytes.Equal(values[1], record.Encode()) {
+			t.Errorf("archived %v: Marks = %x, %v, want only the second record", isArchived, values, err)
+		}
+		db.wantNoSecret()
 	}
-	db.wantNoSecret()
 }
 
 // A delete leaves the node rows that a rule has expired. Only one of two members has swept them.

@@ -7,11 +7,13 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
+	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -21,6 +23,7 @@ import (
 type eraser struct {
 	*rowTx
 	eraseScope
+	clockMs int64 // of the entry
 }
 
 // eraseScope describes the metrics and nodes that an entry erases.
@@ -58,14 +61,14 @@ func (f *erasedFamily) isLabelGone(label string) bool {
 func (w *archiveWriter) eraseNames(e *Entry, beforeCommit func()) (*loadedFile, error) {
 	loaded := new(loadedFile)
 	return loaded, w.update(func(tx *rowTx) error {
-		x := &eraser{rowTx: tx, eraseScope: newEraseScope()}
+		x := &eraser{rowTx: tx, eraseScope: newEraseScope(), clockMs: e.ClockMs}
 		if err := x.readNames(e.Erased); err != nil {
 			return err
 		}
 
 		// The first three steps read the indexes as they were before the entry.
 		for _, step := range []func() error{
-			x.findGoneNames, x.eraseInRecords, x.eraseInTotals, x.dropLiveSpans, x.renameMetrics, x.renameNodes,
+			x.findGoneNames, x.eraseInRecords, x.eraseInTotals, x.dropLiveSpans, x.dropOldLayouts, x.renameMetrics, x.renameNodes,
 		} {
 			if err := step(); err != nil {
 				return err
@@ -288,6 +291,38 @@ func (x *eraser) updateArchivedLiveSpans(metrics []uint32) error {
 	return cmp.Or(x.archive.Remove(records), x.archive.Add(records))
 }
 
+// keptLayoutAge is the age up to which the layout record of an erased metric stays. It must exceed layout.Period, for
+// which a receiver remembers that it has recorded some edges. A record that stays takes disk and memory for good.
+const keptLayoutAge = time.Hour
+
+// dropOldLayouts deletes the layout records of the erased metrics. It keeps the recent ones among the marks, because a
+// placeholder cannot hold them. They have only hashes.
+func (x *eraser) dropOldLayouts() error {
+	isRecent := func(s marks.Stored) bool { return s.ChangedMs > x.clockMs-keptLayoutAge.Milliseconds() }
+	var old []MarkKey
+	for _, m := range x.metrics {
+		key := layout.Key(window.Metric(m.name))
+		if m.archived != nil {
+			if record := m.archived.Layout; record.Value != nil && isRecent(record) {
+				record.Write(x.writer, key)
+				x.newState.markCount++
+			}
+			continue
+		}
+
+		record, err := marks.ReadStored(x.writer.Tx, key, damagedRecord)
+		if err != nil {
+			return err
+		}
+		if record.Value != nil && !isRecent(record) {
+			old = append(old, key)
+		}
+	}
+
+	x.deleteLayouts(old)
+	return x.writer.Err
+}
+
 // renameMetrics stores each metric in the archive, as a placeholder without an index entry.
 func (x *eraser) renameMetrics() error {
 	var archived []archive.Numbered
@@ -315,10 +350,6 @@ func (x *eraser) renameMetrics() error {
 		if m.archived == nil {
 			x.writer.Delete(rows.TableMetrics, rows.NumberKey(nil, m.number))
 			x.newState.archive.metricCount++
-		} else if m.archived.Layout.Value != nil {
-			// Receivers remember which bucket edges they have recorded, so the record stays. It has only hashes.
-			m.archived.Layout.Write(x.writer, layout.Key(window.Metric(m.name)))
-			x.newState.markCount++
 		}
 	}
 	if err := x.archive.Add(placeholders); err != nil {
