@@ -105,7 +105,11 @@ func (c *Client) Compact(ctx context.Context) (Compaction, error) {
 // CompactWithProgress is Compact. While the member works, it calls progress every few seconds with the size of
 // the copy so far. progress may be nil.
 func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBytes int64)) (Compaction, error) {
-	r, err := internalClient{c}.Compact(ctx, 0, progress)
+	r, err := internalClient{c}.Compact(ctx, 0, func(r *dmtv1.CompactResponse) {
+		if progress != nil {
+			progress(r.GetBytesCopied())
+		}
+	})
 	if err != nil {
 		return Compaction{}, err
 	}
@@ -120,7 +124,7 @@ func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBy
 	return done, nil
 }
 
-func (c internalClient) Compact(ctx context.Context, run uint64, progress func(copiedBytes int64)) (*dmtv1.CompactResponse, error) {
+func (c internalClient) Compact(ctx context.Context, run uint64, progress func(*dmtv1.CompactResponse)) (*dmtv1.CompactResponse, error) {
 	target := c.conn.members.firstConfigured
 	for {
 		// The member responds every few seconds while it works. The timeout bounds one poll, and
@@ -134,9 +138,6 @@ func (c internalClient) Compact(ctx context.Context, run uint64, progress func(c
 			return r, err
 		}
 		run = r.GetRun()
-
-		if progress != nil {
-			progress(r.GetBytesCopied())
-		}
+		progress(r)
 	}
 }

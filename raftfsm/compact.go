@@ -18,6 +18,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // purgeStallTimeout is how long a purge waits for members that lag and make no progress. A shorter wait fails more
@@ -91,7 +92,8 @@ type Purge struct {
 
 // Purge removes the bytes of erased names from all files of this member. index is the Erasure.Index of PreparePurge.
 // It runs Compact, whose errors it returns, removes state.db.damaged, and rewrites the log without the entries up to
-// index. It keeps the entries that another member needs, and reports that in Purge.Incomplete.
+// index, if those may hold a deleted name. It keeps the entries that another member needs, and reports that in
+// Purge.Incomplete.
 func (n *Node) Purge(ctx context.Context, index uint64) (p Purge, err error) {
 	if err := n.awaitMembers(ctx, index+1, false); err != nil {
 		return p, fmt.Errorf("raftfsm: compact: %w", err)
@@ -175,6 +177,9 @@ func (n *Node) StateReplacements() uint64 {
 // since its start, or 0.
 func (n *Node) LastRemovalIndex() uint64 { return n.fsm.lastRemovalIndex.Load() }
 
+// ErasedNameCount returns the number of metrics and nodes whose names this member has erased since its start.
+func (n *Node) ErasedNameCount() uint64 { return n.fsm.erasedNameCount.Load() }
+
 // purgeLog deletes the entries up to index, which the state file has, and leaves no bytes of any deleted entry in the
 // files. It sets p.Log and p.Incomplete. Only the goroutine of run may call it.
 func (t *truncator) purgeLog(index uint64, p *Purge) (err error) {
@@ -183,20 +188,22 @@ func (t *truncator) purgeLog(index uint64, p *Purge) (err error) {
 	p.Log.Before = fileops.Size(path)
 	defer func() { p.Log.After, p.Log.Took = fileops.Size(path), time.Since(began) }()
 
-	// A member that needed a deleted entry would get a snapshot, with the free pages of its sender.
-	keep := min(index+1, cmp.Or(t.firstIndexNeededByPeers(), index+1))
-	if err := t.snapshotWithTrailing(t.ctx, keep, 0); err != nil {
-		return err
+	// A salvage reads the entries, so they stay unless they are in the way.
+	mayHoldNames := t.mayHoldDeletedNames(index)
+	if mayHoldNames || t.checkSpaceForLogCopy() != nil {
+		// A member that needed a deleted entry would get a snapshot, with the free pages of its sender.
+		keep := min(index+1, cmp.Or(t.firstIndexNeededByPeers(), index+1))
+		if err := t.snapshotWithTrailing(t.ctx, keep, 0); err != nil {
+			return err
+		}
 	}
-	if first := t.logStore.CachedFirstIndex(); first <= index {
+	if first := t.logStore.CachedFirstIndex(); mayHoldNames && first <= index {
 		p.Incomplete = t.explainKeptLog(index, first)
 	}
 
 	// Every truncation, also an earlier one, leaves its entries in free pages.
-	_, logBytes := t.logStore.Size()
-	need := 2*logBytes + max(0, t.o.MinFreeDisk)
-	if free := t.o.freeDiskBytes(t.dir); free >= 0 && free < need {
-		p.Incomplete = fmt.Errorf("a copy of its log needs %s of free disk, and it has %s; add disk space", formatMiB(need), formatMiB(free))
+	if err := t.checkSpaceForLogCopy(); err != nil {
+		p.Incomplete = err
 		return nil
 	}
 	for shrunk := false; !shrunk; { // it gives up only if a new leader deletes entries meanwhile
@@ -206,6 +213,40 @@ func (t *truncator) purgeLog(index uint64, p *Purge) (err error) {
 	}
 
 	return t.logStore.WipeJournals()
+}
+
+// mayHoldDeletedNames reports whether the entries up to index may have a deleted name. After any delete, a retried batch
+// may. The state does not record the delete of an unknown name, so it also reads the entries. An unreadable one may be
+// such a delete.
+func (t *truncator) mayHoldDeletedNames(index uint64) bool {
+	if len(t.db.Deletes()) > 0 {
+		return true
+	}
+
+	for i := max(1, t.logStore.CachedFirstIndex()); i <= index; i++ {
+		var entry raft.Log
+		if err := t.logStore.Store.GetLog(i, &entry); err != nil {
+			return true
+		}
+		if entry.Type != raft.LogCommand {
+			continue
+		}
+
+		e, err := codec.Decode(entry.Data)
+		if err != nil || e.Kind == storage.KindDelete || e.Kind == storage.KindQuarantine || e.Kind == storage.KindErase {
+			return true
+		}
+	}
+	return false
+}
+
+func (t *truncator) checkSpaceForLogCopy() error {
+	_, logBytes := t.logStore.Size()
+	need := 2*logBytes + max(0, t.o.MinFreeDisk)
+	if free := t.o.freeDiskBytes(t.dir); free >= 0 && free < need {
+		return fmt.Errorf("a copy of its log needs %s of free disk, and it has %s; add disk space", formatMiB(need), formatMiB(free))
+	}
+	return nil
 }
 
 // explainKeptLog returns the reason why the log still begins at first, instead of after index.

@@ -96,6 +96,34 @@ func TestPurge_LeavesNoNameInTheLog(t *testing.T) {
 	})
 }
 
+// A salvage reads the log. But even the delete of an unknown name, which the state does not record, must leave it.
+func TestPurge_KeepsALogWithoutDeletes(t *testing.T) {
+	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
+		away := c.followers()[0]
+		away.kill()
+		c.ingestMany(1, 1, 3, "n", 1)
+		before := c.leader().running().Status().LogEntries
+		if p := purge(c, c.leader()); p.Incomplete != nil || c.leader().running().Status().LogEntries < before {
+			t.Errorf("Purge = %+v, want it complete although a member is absent", p)
+		}
+
+		away.start()
+		c.awaitCounts(map[string]uint64{"n": 3})
+		purge(c, c.leader())
+		if entries := c.leader().running().Status().LogEntries; entries < before {
+			t.Errorf("the log has %d entries, want at least its %d", entries, before)
+		}
+
+		if _, err := c.leader().running().Delete(t.Context(), Delete{Metric: secretNode, Nodes: []string{"n"}}); err != nil {
+			t.Fatal(err)
+		}
+		purge(c, c.leader())
+		if files := logFilesWithSecret(t, c.leader()); len(files) > 0 {
+			t.Errorf("%v still hold the name", files)
+		}
+	})
+}
+
 func TestPurge_KeepsTheLogForAnAbsentMember(t *testing.T) {
 	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
 		away := c.followers()[0]
@@ -122,6 +150,7 @@ func TestPurge_WaitsForALaggingMember(t *testing.T) {
 	})
 	bubble(t, func(t *testing.T) {
 		c := startInmemCluster(t, 3, drop)
+		deleteSecretNode(c)
 		slow := c.followers()[0]
 		for _, m := range []*testMember{c.leader(), slow} {
 			lagging.Store(slow.running().Address())
@@ -209,6 +238,9 @@ func TestPurge_NeedsRoomForTheCopyOfTheLog(t *testing.T) {
 
 		var p Purge
 		err := n.truncator.runExclusively(t.Context(), func() error { return n.truncator.purgeLog(1, &p) })
+		if first := n.logStore.CachedFirstIndex(); first <= 1 {
+			t.Errorf("the log begins at entry %d, want it truncated to make room", first)
+		}
 		if err != nil || !strings.Contains(fmt.Sprint(p.Incomplete), "add disk space") {
 			t.Errorf("purgeLog on a nearly full disk = %v, %v, want advice to add disk space", err, p.Incomplete)
 		}

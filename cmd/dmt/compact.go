@@ -36,14 +36,16 @@ member at --addr, or with --all every member in turn.
 
 It also erases the names of the metrics, label sets and nodes whose values have all been
 deleted, and counts the deleted names that must stay. For that, it waits for running deletes,
-truncates the log, and removes the file state.db.damaged that a repair has left. If a member
-may still hold erased names, because there is no leader or a member is absent, the command
-says so, and fails with --all. Names are erased only from cluster format 10 on.
+truncates the log after any delete, and removes the file state.db.damaged that a repair has
+left. If a member may still hold erased names, because there is no leader or a member is
+absent, the command says so, and fails with --all. Names are erased only from cluster
+format 10 on.
 
 Queries and writes continue, but the member does not flush until the copy is complete. A
 leader whose memory buffer fills up in that time rejects writes temporarily. The copy
 needs free disk space equal to the data in the file, on top of --min-free-disk. The command
-waits as long as the copy grows. If it gives up or is interrupted, the member continues.
+waits as long as the member makes progress. If it gives up or is interrupted, the member
+continues.
 
 Disk space rarely needs a compaction. Free space is reused, and a member compacts its file at
 startup if more than half of it is free. The reported sizes omit the unwritten end of the
@@ -278,14 +280,19 @@ func noteErasure(w io.Writer, results []*dmtv1.CompactResponse) {
 	noteKept(total.KeptWritten, "deleted name", "that a sender still uses; stop the sender, delete again")
 }
 
-// compactionReporter returns a callback that reports a change in the size of the copy as progress.
-func compactionReporter(op *cli.Operation, addr string) func(copiedBytes int64) {
-	var previous int64
-	return func(copiedBytes int64) {
-		if copiedBytes != previous {
-			op.Report(addr, cli.Size(copiedBytes)+" copied")
+// compactionReporter returns a callback that reports a change in the member's state as progress.
+func compactionReporter(op *cli.Operation, addr string) func(*dmtv1.CompactResponse) {
+	var previous *dmtv1.CompactResponse
+	return func(r *dmtv1.CompactResponse) {
+		switch {
+		case r.GetBytesCopied() != previous.GetBytesCopied():
+			op.Report(addr, cli.Size(r.GetBytesCopied())+" copied")
+		case r.GetNamesErased() != previous.GetNamesErased():
+			op.Report(addr, cli.Count(r.GetNamesErased(), "name")+" erased")
+		case r.GetRemovalBacklog() != previous.GetRemovalBacklog():
+			op.Report(addr, "waiting for deletes, "+cli.Count(r.GetRemovalBacklog(), "label set")+" left")
 		}
-		previous = copiedBytes
+		previous = r
 	}
 }
 

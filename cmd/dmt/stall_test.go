@@ -12,7 +12,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
 func TestRestore_WaitsForAPipeUntilItStalls(t *testing.T) {
@@ -41,15 +44,15 @@ func TestRestore_WaitsForAPipeUntilItStalls(t *testing.T) {
 	})
 }
 
-func TestCompact_WaitsWhileTheCopyGrows(t *testing.T) {
+func TestCompact_WaitsWhileTheMemberMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := func(member string, copiedBytes func(poll int64) int64, want string) {
+		f := func(member string, respond func(poll int64) *dmtv1.CompactResponse, want string) {
 			t.Helper()
 			limit := cli.StallLimit{Timeout: time.Minute}
 			err := limit.Run(t.Context(), cli.Streams{Err: io.Discard}, func(ctx context.Context, op *cli.Operation) error {
 				report := compactionReporter(op, member)
 				for poll := int64(0); poll < 100 && ctx.Err() == nil; poll++ {
-					report(copiedBytes(poll))
+					report(respond(poll))
 					time.Sleep(3 * time.Second)
 				}
 				return ctx.Err()
@@ -58,7 +61,15 @@ func TestCompact_WaitsWhileTheCopyGrows(t *testing.T) {
 				t.Errorf("compacting the %s member = %v, want %s", member, err, want)
 			}
 		}
-		f("working", func(poll int64) int64 { return poll / 10 }, "<nil>")
-		f("hung", func(int64) int64 { return 1 << 20 }, "no progress for 1m (hung: 1.0 MiB copied)")
+		f("copying", func(poll int64) *dmtv1.CompactResponse {
+			return &dmtv1.CompactResponse{BytesCopied: proto.Int64(poll / 10)}
+		}, "<nil>")
+		f("deleting", func(poll int64) *dmtv1.CompactResponse {
+			return &dmtv1.CompactResponse{RemovalBacklog: uint64(99 - poll/10)}
+		}, "<nil>")
+		f("erasing", func(poll int64) *dmtv1.CompactResponse { return &dmtv1.CompactResponse{NamesErased: uint64(poll / 10)} }, "<nil>")
+
+		hung := &dmtv1.CompactResponse{BytesCopied: proto.Int64(1 << 20)}
+		f("hung", func(int64) *dmtv1.CompactResponse { return hung }, "no progress for 1m (hung: 1.0 MiB copied)")
 	})
 }

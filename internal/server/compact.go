@@ -30,9 +30,10 @@ type compactionTracker struct {
 }
 
 type compaction struct {
-	runNumber uint64
-	isJoined  bool          // a second request waits for the current pass
-	done      chan struct{} // closed, under the tracker's lock, once the fields below are set
+	runNumber    uint64
+	erasedBefore uint64        // the member's ErasedNameCount at the start
+	isJoined     bool          // a second request waits for the current pass
+	done         chan struct{} // closed, under the tracker's lock, once the fields below are set
 
 	erasure *dmtv1.Erasure // nil unless the names were erased, and the purge has run
 	result  raftfsm.Purge
@@ -52,7 +53,10 @@ func (s *Server) Compact(ctx context.Context, req *dmtv1.CompactRequest) (*dmtv1
 	case <-c.done:
 	case <-time.After(compactPollTimeout):
 		copied := s.raftNode.CompactionCopyBytes()
-		return &dmtv1.CompactResponse{Id: s.raftNode.ID(), Run: c.runNumber, File: "state", BytesCopied: &copied}, nil
+		return &dmtv1.CompactResponse{
+			Id: s.raftNode.ID(), Run: c.runNumber, File: "state", BytesCopied: &copied,
+			RemovalBacklog: uint64(s.raftNode.Store().Stats().RemovalBacklog), NamesErased: s.raftNode.ErasedNameCount() - c.erasedBefore,
+		}, nil
 	case <-ctx.Done():
 		return nil, s.errMapper.Map(ctx.Err())
 	}
@@ -106,7 +110,7 @@ func (s *Server) findOrStartCompaction(run uint64) (*compaction, error) {
 	if s.shuttingDown.Load() {
 		return nil, s.errMapper.Map(fmt.Errorf("compact: %w", raftfsm.ErrClosed))
 	}
-	c := &compaction{runNumber: next, done: make(chan struct{})}
+	c := &compaction{runNumber: next, erasedBefore: s.raftNode.ErasedNameCount(), done: make(chan struct{})}
 	t.latest = c
 	t.running.Go(func() { s.runCompaction(c) })
 	return c, nil

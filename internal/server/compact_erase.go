@@ -41,10 +41,19 @@ func (s *Server) eraseNames(ctx context.Context) (*dmtv1.EraseNamesResponse, err
 	askLeader := func(ctx context.Context, c *peer.Clients, req *dmtv1.EraseNamesRequest) (*dmtv1.EraseNamesResponse, error) {
 		return c.Peer.EraseNames(ctx, req)
 	}
+	return awaitErasure(ctx, s.forwarder, func(ctx context.Context) (*dmtv1.EraseNamesResponse, error) {
+		return forward.Attempt(ctx, s.forwarder, false, req, s.pollErasure, askLeader)
+	})
+}
+
+// awaitErasure polls until an erasure is done. A poll that follows an error restarts the erasure.
+func awaitErasure(
+	ctx context.Context, f *forward.Forwarder, poll func(context.Context) (*dmtv1.EraseNamesResponse, error),
+) (*dmtv1.EraseNamesResponse, error) {
 	for restarts := 0; ; {
 		var lastErr error
-		res, err := forward.Retry(ctx, s.forwarder, false, func(ctx context.Context) (*dmtv1.EraseNamesResponse, error) {
-			res, err := forward.Attempt(ctx, s.forwarder, false, req, s.pollErasure, askLeader)
+		res, err := forward.Retry(ctx, f, false, func(ctx context.Context) (*dmtv1.EraseNamesResponse, error) {
+			res, err := poll(ctx)
 			lastErr = cmp.Or(err, lastErr)
 			return res, err
 		})

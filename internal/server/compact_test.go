@@ -2,6 +2,8 @@ package server_test
 
 import (
 	"bytes"
+	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"net/http"
@@ -20,6 +22,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -343,6 +346,29 @@ func TestCompact_AsksTheNextLeader(t *testing.T) {
 		c.Kill(c.Leader())
 		if res := awaitCompaction(t, c, follower, 0); res.GetErasure().GetLabelSets() != 1 {
 			t.Errorf("Compact during an election = %v, want one erased label set", res)
+		}
+	})
+}
+
+// An erasure that outlasts a poll, and then fails each time, must not keep the member from compacting.
+func TestCompact_LimitsTheRestartsOfAnErasure(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		for failures, want := range map[int]error{3: nil, 4: raftfsm.ErrNoLeader} {
+			polls := 0
+			_, err := server.AwaitErasure(t.Context(), c.Server(0), func(context.Context) (*dmtv1.EraseNamesResponse, error) {
+				switch polls++; {
+				case polls > 3*failures+2:
+					return &dmtv1.EraseNamesResponse{Erasure: new(dmtv1.Erasure)}, nil
+				case polls%3 == 0:
+					return nil, raftfsm.ErrNoLeader
+				}
+				return new(dmtv1.EraseNamesResponse), nil
+			})
+			if !errors.Is(err, want) {
+				t.Errorf("an erasure with %d failures = %v, want %v", failures, err, want)
+			}
 		}
 	})
 }

@@ -1,11 +1,13 @@
 package server
 
 import (
+	"context"
 	"strings"
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
@@ -56,3 +58,8 @@ func RecordOutcome(s *Server, r outcome.Reason, p outcome.Point) {
 
 // QueryMemory lets tests occupy the memory of queries.
 func QueryMemory(s *Server) *querymem.Budget { return s.queryMemory }
+
+// AwaitErasure waits for an erasure whose polls are answered by poll.
+func AwaitErasure(ctx context.Context, s *Server, poll func(context.Context) (*dmtv1.EraseNamesResponse, error)) (*dmtv1.EraseNamesResponse, error) {
+	return awaitErasure(ctx, s.forwarder, poll)
+}

@@ -49,8 +49,9 @@ type Client interface {
 	AcceptClock(context.Context) (*dmtv1.ClockResponse, error)
 	SetClock(context.Context, time.Time) (*dmtv1.ClockResponse, error)
 
-	// Compact waits for a compaction of the member at the first address. The run 0 starts one. progress may be nil.
-	Compact(ctx context.Context, run uint64, progress func(copiedBytes int64)) (*dmtv1.CompactResponse, error)
+	// Compact waits for a compaction of the member at the first address. The run 0 starts one. progress gets
+	// each response before the last.
+	Compact(ctx context.Context, run uint64, progress func(*dmtv1.CompactResponse)) (*dmtv1.CompactResponse, error)
 
 	// These pass each part of a stream to yield. They return its final message, or nil if yield returns false.
 	NodesStream(ctx context.Context, metric string, read window.Read, yield func([]*dmtv1.NodeInfo) bool) (*dmtv1.NodesResponse, error)

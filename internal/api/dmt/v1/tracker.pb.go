@@ -12253,8 +12253,12 @@ type CompactResponse struct {
 	Incomplete string `protobuf:"bytes,11,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	// The size of the file state.db.damaged, if the compaction has removed it.
 	DamagedBytesRemoved int64 `protobuf:"varint,12,opt,name=damaged_bytes_removed,json=damagedBytesRemoved,proto3" json:"damaged_bytes_removed,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The progress before the copy: the label sets that running deletes have yet to change on this member, and
+	// the names that it has erased since the compaction began. They are set only while the compaction is running.
+	RemovalBacklog uint64 `protobuf:"varint,13,opt,name=removal_backlog,json=removalBacklog,proto3" json:"removal_backlog,omitempty"`
+	NamesErased    uint64 `protobuf:"varint,14,opt,name=names_erased,json=namesErased,proto3" json:"names_erased,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CompactResponse) Reset() {
@@ -12367,6 +12371,20 @@ func (x *CompactResponse) GetIncomplete() string {
 func (x *CompactResponse) GetDamagedBytesRemoved() int64 {
 	if x != nil {
 		return x.DamagedBytesRemoved
+	}
+	return 0
+}
+
+func (x *CompactResponse) GetRemovalBacklog() uint64 {
+	if x != nil {
+		return x.RemovalBacklog
+	}
+	return 0
+}
+
+func (x *CompactResponse) GetNamesErased() uint64 {
+	if x != nil {
+		return x.NamesErased
 	}
 	return 0
 }
@@ -17092,7 +17110,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x14\n" +
 	"\x05error\x18\x03 \x01(\tR\x05error\"\"\n" +
 	"\x0eCompactRequest\x12\x10\n" +
-	"\x03run\x18\x01 \x01(\x04R\x03run\"\x9b\x03\n" +
+	"\x03run\x18\x01 \x01(\x04R\x03run\"\xe7\x03\n" +
 	"\x0fCompactResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03run\x18\x02 \x01(\x04R\x03run\x12\x12\n" +
@@ -17109,7 +17127,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"incomplete\x18\v \x01(\tR\n" +
 	"incomplete\x122\n" +
-	"\x15damaged_bytes_removed\x18\f \x01(\x03R\x13damagedBytesRemovedB\x0f\n" +
+	"\x15damaged_bytes_removed\x18\f \x01(\x03R\x13damagedBytesRemoved\x12'\n" +
+	"\x0fremoval_backlog\x18\r \x01(\x04R\x0eremovalBacklog\x12!\n" +
+	"\fnames_erased\x18\x0e \x01(\x04R\vnamesErasedB\x0f\n" +
 	"\r_bytes_copied\"\xff\x01\n" +
 	"\aErasure\x12\x1d\n" +
 	"\n" +
