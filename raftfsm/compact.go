@@ -146,7 +146,7 @@ func (n *Node) awaitMembers(ctx context.Context, index uint64, awaitsRemovals bo
 			return l, err == nil && isLagging
 		})
 		cancel()
-		if l, isLagging := lagOf(Heartbeat{AppliedIndex: appliedIndex(n.db), RemovalBacklog: uint64(n.db.Stats().RemovalBacklog)}); isLagging {
+		if l, isLagging := lagOf(n.HandleHeartbeat()); isLagging {
 			lags[n.localID] = l
 		}
 		if len(lags) == 0 {

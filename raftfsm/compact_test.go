@@ -3,6 +3,7 @@ package raftfsm
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -243,6 +244,24 @@ func TestPurge_NeedsRoomForTheCopyOfTheLog(t *testing.T) {
 		}
 		if err != nil || !strings.Contains(fmt.Sprint(p.Incomplete), "add disk space") {
 			t.Errorf("purgeLog on a nearly full disk = %v, %v, want advice to add disk space", err, p.Incomplete)
+		}
+	})
+}
+
+// A member that is low on disk gets no entries, so it must not wait for them.
+func TestPurge_RefusesAtOnceOnAFullDisk(t *testing.T) {
+	disks := new(testDisks)
+	inBubble(t, 3, disks.tune, func(t *testing.T, c *testCluster) {
+		full := c.followers()[0]
+		disks.set(testMinFree-1, full)
+		erasure, err := c.leader().running().PreparePurge(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		began := time.Now()
+		if _, err := full.running().Purge(t.Context(), erasure.Index); !errors.Is(err, ErrNoSpace) || time.Since(began) >= purgeStallTimeout {
+			t.Errorf("Purge = %v after %v, want %v without a wait", err, time.Since(began), ErrNoSpace)
 		}
 	})
 }
