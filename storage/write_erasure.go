@@ -26,36 +26,6 @@ type eraser struct {
 	clockMs int64 // of the entry
 }
 
-// eraseScope describes the metrics and nodes that an entry erases.
-type eraseScope struct {
-	metrics       []*metric // sorted by number; resident, or loaded from the archive
-	metricNumbers rows.NodeSet
-	nodeNumbers   rows.NodeSet
-	nodeIDs       []string // in the order of nodeNumbers
-
-	families map[string]*erasedFamily // by name, for metrics and shadows alike
-	// texts holds the erased nodes and label values, and the metric and label names that have gone with them.
-	texts map[string]bool
-}
-
-func newEraseScope() eraseScope {
-	return eraseScope{families: make(map[string]*erasedFamily), texts: make(map[string]bool)}
-}
-
-// erasedFamily describes the label sets that one name loses.
-type erasedFamily struct {
-	name      string
-	labelSets map[window.Metric]bool
-
-	isGone     bool            // the name has no other metric or shadow
-	goneLabels map[string]bool // without the resource prefix
-	goneUnits  map[string]bool
-}
-
-func (f *erasedFamily) isLabelGone(label string) bool {
-	return f.goneLabels[strings.TrimPrefix(label, window.ResourcePrefix)]
-}
-
 // eraseNames applies an entry of KindErase in one transaction, and returns the state of the file after it.
 // beforeCommit is a test hook, and may be nil.
 func (w *archiveWriter) eraseNames(e *Entry, beforeCommit func()) (*loadedFile, error) {
@@ -156,23 +126,6 @@ func (x *eraser) addMetric(m *metric) {
 // sortedFamilies returns the families in the order of their names.
 func (x *eraser) sortedFamilies() []*erasedFamily {
 	return lists.Map(slices.Sorted(maps.Keys(x.families)), func(name string) *erasedFamily { return x.families[name] })
-}
-
-// eachMetricExcept visits the metrics of a name, or its shadows, that are not skipped, until visit returns errFound.
-func (v *view) eachMetricExcept(name string, skipped *rows.NodeSet, visit visitSets) error {
-	r, err := v.readFamily(context.Background(), name, seesAllMetrics)
-	if err != nil {
-		return err
-	}
-
-	_, err = wasFound(r.each(anyTime, func(sets labelSets, positions *rows.NodeSet) error {
-		v.catalogue.keepWhere(positions, func(p uint32) bool { return !skipped.Has(sets.numberAt(p)) })
-		if positions.Count == 0 {
-			return nil
-		}
-		return visit(sets, positions)
-	}))
-	return err
 }
 
 // eachRemainingMetricOf is eachMetricExcept without the erased metrics.

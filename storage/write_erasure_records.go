@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -41,14 +40,6 @@ func (x *eraser) eraseInRecords() error {
 	return err
 }
 
-// hide returns the token of an erased text, and any other text unchanged.
-func (e *eraseScope) hide(text string) string {
-	if e.texts[text] {
-		return erasure.Token(text)
-	}
-	return text
-}
-
 // concerns reports whether a quarantine or release selects or names an erased label set or node. Its reason may then
 // name them too.
 func (x *eraser) concerns(d *Deletion) bool {
@@ -72,21 +63,4 @@ func (x *eraser) concerns(d *Deletion) bool {
 		}
 	}
 	return slices.ContainsFunc(sel.Conditions(), f.matchesErasedValue)
-}
-
-// matchesErasedValue reports whether a condition has a regular expression that matches an erased label value, and
-// may spell it out. One such as .*@.* gives nothing away.
-func (f *erasedFamily) matchesErasedValue(c window.Condition) bool {
-	parts := match.FromSelector(c)
-	if erasure.MaskRegexp(parts.Pattern) == parts.Pattern {
-		return false
-	}
-
-	for text := range f.labelSets {
-		value := valueOrEmpty(selectableLabels(text), c.Label())
-		if value != "" && c.Match(value) != parts.Negated {
-			return true
-		}
-	}
-	return false
 }
