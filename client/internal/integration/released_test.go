@@ -110,6 +110,28 @@ func (s sample) checkVersion4(t *testing.T, addr string) {
 	s.checkCount(t, addr, "jump", 90_200)
 }
 
+// checkVersion7 checks that the waiting scrape and the held jump count without a further point, and that the erased
+// label set counts from zero.
+func (s sample) checkVersion7(t *testing.T, killed string) {
+	t.Helper()
+	if _, err := raftfsm.Restore(t.Context(), s.path("backup.db"), s.path("silent"), raftfsm.RestoreOptions{}); err != nil {
+		t.Fatal(err)
+	}
+	silent := serveAt(t, s.path("silent"), s.written)
+
+	time.Sleep(5 * time.Minute)
+	for _, addr := range []string{killed, silent} {
+		s.checkCount(t, addr, "waiting", 8)
+
+		body := `{"metric":"size{kind=\"erased\"}","node":"erased","values":[5]}`
+		if status, response := s.post(t, "http://"+addr+"/dmt.v1.Tracker/AddValues", body); status != http.StatusOK {
+			t.Errorf("AddValues = %d %s, want 200", status, response)
+		}
+		s.checkCount(t, addr, `size{kind="erased"}`, 1)
+	}
+	s.checkCount(t, silent, "jump", 90_100)
+}
+
 func (s sample) checkRetentionRules(t *testing.T, addr string, wantRules ...client.RetentionRule) {
 	t.Helper()
 	c, err := client.New([]string{addr}, client.Options{Token: s.token, HTTPClient: inMemoryHTTP()})
@@ -148,10 +170,11 @@ func readText(t *testing.T, file string) string {
 
 // The files of each release can be opened and give the same results as in that release. The
 // archives are named by commit: f6bf85f is version 0.1.0, 0ed33a2 is 0.2.0, b4e226e5 is 0.3.0,
-// 11b410ee is 0.4.0, and 6a93ed0d is 0.6.0. The files of 0.5.0 were written shortly before that release.
+// 11b410ee is 0.4.0, and 6a93ed0d is 0.6.0. The files of 0.5.0 were written shortly before that release,
+// and those of 0337fcd7 before 0.11.0.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
-	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3, "11b410ee": 4, "0.5.0": 5, "6a93ed0d": 6} {
+	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3, "11b410ee": 4, "0.5.0": 5, "6a93ed0d": 6, "0337fcd7": 7} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := openSample(t, release, version)
@@ -191,6 +214,9 @@ func TestReleased_OpensWhole(t *testing.T) {
 					s.checkRetentionRules(t, killed, flushed, logged)
 					s.checkRetentionRules(t, restored, flushed)
 					s.checkBackupHasArchive(t)
+				}
+				if version >= 7 {
+					s.checkVersion7(t, killed)
 				}
 			})
 		})
