@@ -88,7 +88,9 @@ type Cluster struct {
 	network network
 	dir     string
 	members []*member
-	client  *client.Client
+
+	clientMu sync.Mutex
+	client   *client.Client
 }
 
 // member is one member of the test cluster. Its data directory and port persist across restarts of
@@ -209,6 +211,9 @@ func (c *Cluster) Server(i int) *server.Server { return c.members[i].srv }
 // ends, and any unsent values are logged.
 func (c *Cluster) Client() *client.Client {
 	c.t.Helper()
+	c.clientMu.Lock()
+	defer c.clientMu.Unlock()
+
 	if c.client == nil {
 		options := c.options.Client
 		if c.options.Synctest && options.HTTPClient == nil {
