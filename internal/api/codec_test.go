@@ -286,7 +286,7 @@ func TestMarshalJSON_PrintsDefaultsAndSortsMaps(t *testing.T) {
 	}
 	f(&dmtv1.MetricsResponse{}, `{"metrics":[],"applied_index":"0"}`)
 	f(&dmtv1.HeartbeatResponse{FormatVersions: map[string]uint32{"b": 1, "a": 2, "c": 3}},
-		`{"id":"","wall_ms":"0","free_disk_bytes":"0","applied_index":"0","version":"","format_versions":{"a":2,"b":1,"c":3},"disk_stalled":false,"min_free_disk_bytes":"0","append_ns":"0","history":"","life":"","uuid":"","alarms":[]}`)
+		`{"id":"","wall_ms":"0","free_disk_bytes":"0","applied_index":"0","version":"","format_versions":{"a":2,"b":1,"c":3},"disk_stalled":false,"min_free_disk_bytes":"0","append_ns":"0","history":"","life":"","uuid":"","alarms":[],"removal_backlog":"0"}`)
 	f(&dmtv1.BatchResult{Status: dmtv1.BatchResult_DUPLICATE},
 		`{"status":"DUPLICATE","accepted":"0","refused":[],"refused_count":"0","applied_index":"0"}`)
 }
