@@ -192,7 +192,7 @@ func (s *Server) forgetDeletedSenders(ctx context.Context) error {
 
 // wait blocks until the running compaction and erasure have finished. The server must be shutting down.
 func (t *compactionTracker) wait() {
-	// Whoever takes the lock from now on sees the shutdown, and adds nothing to the WaitGroup.
+	// A later holder of the lock sees the shutdown, and adds nothing to the WaitGroup.
 	t.mu.Lock()
 	t.latestErasure = nil
 	t.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 // held values must count also if no further point arrives, and a delete must find them. So from cluster format 10
 // on, a checkpoint names its series for as long as it holds values, unless they are routine.
 
-// Holding tells what the held values of a checkpoint wait for, if it names their series.
+// Holding is the event that the held values of a checkpoint wait for, if it names their series.
 type Holding uint8
 
 // From HoldsForSibling on, the values may need a Recheck point.

@@ -12,7 +12,7 @@ import (
 // deleted, and so drops more rows. A larger value holds the table's lock for longer.
 const maxDeletes = 256
 
-// pastDelete is what a delete has selected, regardless of labels and time.
+// pastDelete holds the name and nodes of a delete, without its labels and time.
 type pastDelete struct {
 	name  string // empty for any name
 	nodes window.NodeMatcher

@@ -12,8 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// From cluster format 10 on, a checkpoint with held values names its series. So the leader finds them whoever
-// committed them, and a delete finds those that it selects.
+// From cluster format 10 on, a checkpoint with held values names its series. So the leader also finds those of
+// earlier leaders, and a delete finds those that it selects.
 
 // adoptionInterval is how often the leader looks for held values that heldPoints lacks. A longer one delays
 // their recheck. A shorter one scans the headers of all checkpoints more often.
