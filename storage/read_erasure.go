@@ -31,7 +31,7 @@ type unusedNames struct {
 	shadowsOfListed rows.NodeSet
 	kept            KeptNames
 	// hasStaleRecords means that a past delete or ended quarantine has a name which the catalogue has not, for example
-	// because the command came after the name was erased.
+	// because the command came after the name was erased. A word in the pattern of a delete counts as such a name.
 	hasStaleRecords bool
 }
 
@@ -40,6 +40,7 @@ type unusedNames struct {
 type nameScanner struct {
 	*view
 	ctx         context.Context
+	history     deleteHistory // with the words that occur in stored nodes
 	deletes     deleteIndex
 	activeRules *quarantineRuleIndex
 
@@ -49,15 +50,37 @@ type nameScanner struct {
 }
 
 func (v *view) findUnusedNames(ctx context.Context) (*unusedNames, error) {
-	s := &nameScanner{view: v, ctx: ctx, deletes: newDeleteIndex(v.snapshotState.pastDeletes)}
+	s := &nameScanner{view: v, ctx: ctx}
 	s.activeRules = v.snapshotState.quarantineRules.compile(v.cluster.Format)
 
-	for _, step := range []func() error{s.scanValues, s.scanLiveSpans, s.chooseMetrics, s.chooseNodes, s.countKeptNodes, s.findStaleRecords} {
+	for _, step := range []func() error{
+		s.indexDeletes, s.scanValues, s.scanLiveSpans, s.chooseMetrics, s.chooseNodes, s.countKeptNodes, s.findStaleRecords,
+	} {
 		if err := v.guard(step); err != nil {
 			return nil, err
 		}
 	}
 	return &s.unused, nil
+}
+
+func (s *nameScanner) indexDeletes() error {
+	s.history = slices.Clone(s.snapshotState.pastDeletes)
+	if slices.ContainsFunc(s.history, func(d Deletion) bool { return len(d.NodeWords) > 0 }) {
+		ids := make(erasure.Dictionary)
+		for node := range s.fileState.nodeCount {
+			ids.Add(s.nodes.ID(node))
+		}
+		for i := range s.history {
+			d := &s.history[i]
+			d.Nodes, d.NodeWords = d.NodeWords.RevealInNodes(d.Nodes, ids)
+			if err := s.checkAborted(s.ctx); err != nil {
+				return err
+			}
+		}
+	}
+
+	s.deletes = newDeleteIndex(s.history)
+	return nil
 }
 
 // scanValues reads the counters of all metrics. Expiry does not lower them, so only a delete empties a metric.
@@ -196,7 +219,7 @@ func (s *nameScanner) isMetricInActiveRule(m window.Metric) bool {
 
 func (s *nameScanner) countKeptNodes() error {
 	var patterns []string
-	for _, d := range s.snapshotState.pastDeletes {
+	for _, d := range s.history {
 		patterns = append(patterns, d.Nodes...)
 	}
 	slices.Sort(patterns)
@@ -224,13 +247,11 @@ func (s *nameScanner) countKeptNodes() error {
 
 func (s *nameScanner) findStaleRecords() error {
 	none := newEraseScope()
-	rewritten, err := (&historyRewriter{view: s.view, eraseScope: &none}).rewrite(s.snapshotState.pastDeletes)
+	hidden, err := s.hideInHistory(s.snapshotState.pastDeletes, &none)
 	if err != nil {
 		return err
 	}
-	s.unused.hasStaleRecords = !slices.EqualFunc(rewritten, s.snapshotState.pastDeletes, func(a, b Deletion) bool {
-		return a.Metric == b.Metric && slices.Equal(a.Nodes, b.Nodes)
-	})
+	s.unused.hasStaleRecords = !slices.EqualFunc(hidden, s.snapshotState.pastDeletes, func(a, b Deletion) bool { return a.Equal(b) })
 
 	for _, r := range s.snapshotState.quarantineRules {
 		isStale, err := s.isStaleRule(s.ctx, &r)

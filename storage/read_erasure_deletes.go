@@ -15,10 +15,13 @@ type deleteIndex map[string]map[string][]*deletesOfSelector
 
 // deletesOfSelector holds the recorded deletes that have one selector.
 type deletesOfSelector struct {
-	selector               window.Selector
-	hasTokens, namesLabels bool
-	deletes                []recordedDelete
-	endForAllNodes         int64 // the latest end of those without a list of nodes
+	// revealed has only the selector, with the hidden texts that have occurred so far. selector is its parsed form.
+	revealed       Deletion
+	selector       window.Selector
+	hasHashes      bool
+	namesLabels    bool
+	deletes        []recordedDelete
+	endForAllNodes int64 // the latest end of those without a list of nodes
 }
 
 type recordedDelete struct {
@@ -30,13 +33,16 @@ func newDeleteIndex(history deleteHistory) deleteIndex {
 	x := make(deleteIndex)
 	bySelector := make(map[string]*deletesOfSelector)
 	for _, d := range history {
-		group := bySelector[d.Metric]
+		key := string(d.MetricWords.Append([]byte(d.Metric)))
+		group := bySelector[key]
 		if group == nil {
 			sel := parseSelector(window.Metric(d.Metric))
 			group = &deletesOfSelector{
-				selector: sel, hasTokens: erasure.HasToken(d.Metric), namesLabels: namesLabels(sel), endForAllNodes: math.MinInt64,
+				revealed: Deletion{Metric: d.Metric, MetricWords: d.MetricWords},
+				selector: sel, namesLabels: namesLabels(sel), endForAllNodes: math.MinInt64,
 			}
-			bySelector[d.Metric] = group
+			group.hasHashes = group.revealed.HasHashes()
+			bySelector[key] = group
 			x.add(group)
 		}
 
@@ -85,14 +91,25 @@ func (x deleteIndex) find(m window.Metric) (found []*deletesOfSelector) {
 		}
 	}
 
-	return slices.DeleteFunc(found, func(d *deletesOfSelector) bool {
-		if !d.hasTokens {
-			return !d.selector.Match(m)
-		}
-		texts := make(erasure.Dictionary)
+	texts := make(erasure.Dictionary)
+	if slices.ContainsFunc(found, func(d *deletesOfSelector) bool { return d.hasHashes }) {
 		texts.AddMetric(m)
-		return !parseSelector(window.Metric(erasure.ReplaceInSelector(d.selector.String(), texts.Reveal))).Match(m)
+	}
+	return slices.DeleteFunc(found, func(d *deletesOfSelector) bool {
+		d.reveal(texts)
+		return !d.selector.Match(m)
 	})
+}
+
+func (d *deletesOfSelector) reveal(texts erasure.Dictionary) {
+	if !d.hasHashes {
+		return
+	}
+	if revealed := d.revealed.Reveal(texts); revealed.Metric != d.revealed.Metric {
+		d.revealed = revealed
+		d.selector = parseSelector(window.Metric(revealed.Metric))
+		d.hasHashes = revealed.HasHashes()
+	}
 }
 
 // coversSeries reports whether one of the deletes was meant for a series without values, which has the given live spans.

@@ -34,6 +34,23 @@ func (e *eraseScope) hide(text string) string {
 	return text
 }
 
+// hideInHistory takes the erased texts out of the past deletes, and all words out of their patterns, any of which may
+// be part of a name. It adds the unknown nodes to the erased texts, because a delete may have been repeated after their
+// erasure.
+func (v *view) hideInHistory(history deleteHistory, scope *eraseScope) (hidden deleteHistory, _ error) {
+	for _, d := range history {
+		unknown, err := v.findUnknownNodes(d.Nodes)
+		if err != nil {
+			return nil, err
+		}
+		for _, id := range unknown {
+			scope.texts[id] = true
+		}
+		hidden = append(hidden, d.Hide(scope.hide))
+	}
+	return hidden.trimmed(), nil
+}
+
 // erasedFamily describes the label sets that one name loses.
 type erasedFamily struct {
 	name      string
@@ -48,11 +65,10 @@ func (f *erasedFamily) isLabelGone(label string) bool {
 	return f.goneLabels[strings.TrimPrefix(label, window.ResourcePrefix)]
 }
 
-// matchesErasedValue reports whether a condition has a regular expression that matches an erased label value, and
-// may spell it out. One such as .*@.* gives nothing away.
+// matchesErasedValue reports whether a condition has a regular expression that matches an erased label value.
 func (f *erasedFamily) matchesErasedValue(c window.Condition) bool {
 	parts := match.FromSelector(c)
-	if erasure.MaskRegexp(parts.Pattern) == parts.Pattern {
+	if parts.Pattern == "" {
 		return false
 	}
 

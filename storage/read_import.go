@@ -204,9 +204,7 @@ func addDeletedSpans(seams []pastdata.Seam, series []pastdata.Series, history de
 	}
 
 	for _, d := range history {
-		if d.HasTokens() {
-			d = d.ReplaceTexts(texts.Reveal)
-		}
+		d = d.Reveal(texts)
 		selector, err := window.ParseSelector(d.Metric)
 		if err != nil {
 			return err

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -15,12 +16,12 @@ const maxDeleteHistoryBytes = 64 << 10
 
 // deleteHistory lists past deletes, oldest first. Without it, deleted values would look like values
 // that never arrived, which PromQL takes from the upstream Prometheus. The list is replaced, never
-// modified. Its encoding is that of its entries; see Deletion.append.
+// modified. Its encoding is that of its entries; see Deletion.append and appendWords.
 //
 // An entry begins at the catalogue's time bound of its metrics. Members may differ in that bound, by
 // time without values, so Hash omits the history.
 //
-// An entry has tokens in place of the names that have been erased since; see erasure.Dictionary.
+// After an erasure, an entry has hashes in place of the erased names and of the words of its patterns; see Deletion.Hide.
 //
 // A delete without a start has a second entry, for the time before that bound. An import leaves that time empty,
 // but PromQL still takes it from the upstream, since the cluster never had it.
@@ -63,8 +64,9 @@ func (h deleteHistory) withDelete(d Deletion) deleteHistory {
 	name := window.Metric(d.Metric).Name()
 	var next deleteHistory
 	for _, o := range h[:len(h)-1] {
-		if window.Metric(o.Metric).Name() == name && slices.Equal(o.Nodes, d.Nodes) {
-			d.Metric, d.Span = name+"{*}", spanset.Enclosing(d.Span, o.Span)
+		if window.Metric(o.Metric).Name() == name && o.hasSameNodes(&d) {
+			d.Metric, d.MetricWords = name+"{*}", nil
+			d.Span = spanset.Enclosing(d.Span, o.Span)
 		} else {
 			next = append(next, o)
 		}
@@ -89,7 +91,25 @@ func (h deleteHistory) trimmed() deleteHistory {
 	return fitting
 }
 
-// encodedBytes returns the length of the encoding, without building it.
+// appendWords writes
+//
+//	per entry: words of the metric . words of the nodes        see erasure.Words.Append
+func (h deleteHistory) appendWords(b []byte) []byte {
+	for i := range h {
+		b = h[i].NodeWords.Append(h[i].MetricWords.Append(b))
+	}
+	return b
+}
+
+// readWords decodes the output of appendWords into the entries.
+func (h deleteHistory) readWords(r *binread.Reader) {
+	for i := range h {
+		h[i].MetricWords = erasure.ReadWords(r)
+		h[i].NodeWords = erasure.ReadWords(r)
+	}
+}
+
+// encodedBytes returns the length of the encoding, without building it. It omits the lengths of the lists of words.
 func (h deleteHistory) encodedBytes() (size int) {
 	var scratch [binary.MaxVarintLen64]byte
 	uvarintBytes := func(n uint64) int { return binary.PutUvarint(scratch[:], n) }
@@ -104,6 +124,7 @@ func (h deleteHistory) encodedBytes() (size int) {
 		for _, pattern := range d.Nodes {
 			size += textBytes(pattern)
 		}
+		size += d.MetricWords.EncodedBytes() + d.NodeWords.EncodedBytes()
 	}
 	return size
 }

@@ -89,3 +89,20 @@ func TestDeleteHistory_EarlierTimeDisplacesNoDelete(t *testing.T) {
 		t.Errorf("the history has %d of %d deletes in %d bytes, and ends with %v", len(first), len(want), h.encodedBytes(), h[len(h)-1])
 	}
 }
+
+// Two node patterns can leave the same text when their words are hidden.
+func TestDeleteHistory_WidensOnlyDeletesOfTheSameNodes(t *testing.T) {
+	hidden := func(selector, pattern string) Deletion {
+		d := Deletion{Metric: selector, Nodes: []string{pattern}, Span: spanOf(10, 20)}
+		return d.Hide(func(text string) string { return text })
+	}
+
+	want := deleteHistory{hidden(`m{a=~"abc.*"}`, "web-*"), hidden("m{*}", "job-*")}
+	h := want[:1]
+	for i := range 300 { // their values alone exceed maxDeleteHistoryBytes
+		h = h.withDelete(hidden(fmt.Sprintf(`m{a=~"%0250d"}`, i), "job-*"))
+	}
+	if !h[0].Equal(want[0]) || !h[1].Equal(want[1]) {
+		t.Errorf("the history begins with %v, want %v", h[:2], want)
+	}
+}

@@ -316,6 +316,10 @@ type Deletion struct {
 	// Span is absolute; [window.MinTime, window.MaxTime) means all time. Any other bound must be a
 	// bucket boundary of the finest tier that retains node rows at that time.
 	Span window.Span
+
+	// MetricWords and NodeWords are set only in the record of a past delete, once an erasure has taken them out of
+	// its patterns. See Reveal.
+	MetricWords, NodeWords erasure.Words
 }
 
 // Whole reports whether d deletes all nodes for all time. Such a delete also resets the metric's

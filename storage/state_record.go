@@ -44,6 +44,7 @@ const (
 //	see retention.Rules.Append . see retention.Version.Append
 //	uvarint unfinished removals . see unfinishedRemoval
 //	uvarint rows in the pending table
+//	see deleteHistory.appendWords
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -221,6 +222,7 @@ func (s *state) optionalSections() [][]byte {
 		s.sweptRules.Append(s.retentionRules.Append(nil)),
 		appendList(nil, s.unfinishedRemovals, (*unfinishedRemoval).append),
 		number(uint64(s.pendingRowCount)),
+		s.pastDeletes.appendWords(nil),
 	}
 }
 
@@ -351,6 +353,9 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 	}
 	if has("pending list") {
 		s.pendingRowCount = uint32(r.Number("pending rows", math.MaxUint32))
+	}
+	if has("words of past deletes") {
+		s.pastDeletes.readWords(r)
 	}
 	if last != nil && isUnusedSection(last) {
 		r.Fail("%s: section is present but empty", lastName)

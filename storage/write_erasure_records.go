@@ -10,7 +10,7 @@ import (
 
 // The state record repeats names in ended quarantines, coarse spans and past deletes. The last two must keep their
 // effect: without its record, a deleted label set would return with an import, or from the upstream Prometheus. So
-// their erased texts become tokens, which select the same series.
+// their erased texts become hashes, which select the same series.
 
 func (x *eraser) eraseInRecords() error {
 	s := &x.newState
@@ -36,14 +36,14 @@ func (x *eraser) eraseInRecords() error {
 
 	// Members may differ in their history, so no other record may depend on the texts that it adds.
 	var err error
-	s.pastDeletes, err = (&historyRewriter{view: x.view, eraseScope: &x.eraseScope}).rewrite(s.pastDeletes)
+	s.pastDeletes, err = x.view.hideInHistory(s.pastDeletes, &x.eraseScope)
 	return err
 }
 
 // concerns reports whether a quarantine or release selects or names an erased label set or node. Its reason may then
 // name them too.
 func (x *eraser) concerns(d *Deletion) bool {
-	if hidden := d.ReplaceTexts(x.hide); hidden.Metric != d.Metric || !slices.Equal(hidden.Nodes, d.Nodes) {
+	if !d.Equal(d.replaceTexts(x.hide)) {
 		return true
 	}
 

@@ -1,4 +1,4 @@
-// Package erasure defines the log entry that erases the names of deleted label sets and nodes, and the tokens that
+// Package erasure defines the log entry that erases the names of deleted label sets and nodes, and the hashes that
 // replace those names in the records of deletes. See "Erasing names" in storage/DESIGN.md.
 package erasure
 

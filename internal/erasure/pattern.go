@@ -2,69 +2,125 @@ package erasure
 
 import (
 	"regexp"
-	"regexp/syntax"
+	"slices"
 	"strings"
-	"unicode"
+
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func isText(r rune) bool { return unicode.IsLetter(r) || unicode.IsDigit(r) }
+// firstStandIn begins a block of archaic ideographs, because a selector accepts only printable characters. The block has
+// more of them than a history of deletes has room for words.
+const firstStandIn = '\u3400'
 
-// MaskRegexp returns an expression that accepts any character in place of each literal letter and digit, and so matches
-// at least the same values. It returns the pattern itself if that has none, or is invalid.
-func MaskRegexp(pattern string) string {
-	tree, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL)
-	if err != nil || !maskLiterals(tree) {
-		return pattern
+// minWordBytes is the length of a stand-in. Shorter runs stay, so that hiding never takes a pattern beyond its limit.
+const minWordBytes = 3
+
+// Each of these expressions matches either a run of literal characters in a group, or other syntax that may have
+// letters or digits.
+var (
+	globSyntax = regexp.MustCompile(`(?s)\[(?:\\.|[^\\\]])*\]|((?:\\.|[^\\*?\[])+)`)
+
+	// A dot counts as literal, because it is seldom escaped in a host name or e-mail address.
+	regexpSyntax = regexp.MustCompile(`(?s)` + strings.Join([]string{
+		`\\Q([^\\]*).*?(?:\\E|$)`,
+		`\\[pPx]\{.*?\}|\\[pP].|\\x..|\\[0-7]{1,3}|\\[[:alnum:]]`,
+		`\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\\\]])*\]`,
+		`\(\?(?:P?<\w+>|[\w-]*:?)`,
+		`\{\d+(?:,\d*)?\}`,
+		`((?:\\[^[:alnum:]]|[^\\^$|?*+()\[{])+)`,
+	}, "|"))
+)
+
+var (
+	// repetition matches the text after a run whose last character is repeated or optional.
+	repetition    = regexp.MustCompile(`^(?:\\Q|\\E|\(\?[\w-]*\))*[?*+{]`)
+	lastCharacter = regexp.MustCompile(`(?s)^((?:\\.|[^\\])*)(?:\\.|[^\\])$`)
+)
+
+// HideInSelector takes the words out of the regular expressions of a canonical selector.
+func HideInSelector(selector string) (string, Words) {
+	sel, err := window.ParseSelector(selector)
+	if err != nil {
+		return selector, nil // it selects nothing
 	}
-	return tree.String()
+
+	h := hider{original: selector}
+	var conditions []string
+	for _, c := range sel.Conditions() {
+		switch parts := match.FromSelector(c); {
+		case parts.Pattern == "":
+			conditions = append(conditions, c.String())
+		case parts.Negated:
+			conditions = append(conditions, formatCondition(c.Label(), "!~", h.hideInRegexp(parts.Pattern)))
+		default:
+			conditions = append(conditions, formatCondition(c.Label(), "=~", h.hideInRegexp(parts.Pattern)))
+		}
+	}
+
+	if len(h.words) == 0 {
+		return selector, nil
+	}
+	return joinSelector(sel.Name(), conditions), h.words
 }
 
-// maskLiterals reports whether it has changed the tree.
-func maskLiterals(tree *syntax.Regexp) (isChanged bool) {
-	for _, sub := range tree.Sub {
-		isChanged = maskLiterals(sub) || isChanged
-	}
-	if tree.Op != syntax.OpLiteral {
-		return isChanged
-	}
-
-	masked := syntax.Regexp{Op: syntax.OpConcat}
-	for _, r := range tree.Rune {
-		char := &syntax.Regexp{Op: syntax.OpLiteral, Rune: []rune{r}}
-		if isText(r) {
-			char = &syntax.Regexp{Op: syntax.OpAnyChar}
-			isChanged = true
+// HideInNodes takes the words out of the node patterns that have a wildcard.
+func HideInNodes(patterns []string) ([]string, Words) {
+	h := hider{original: strings.Join(patterns, "")}
+	hidden := slices.Clone(patterns)
+	for i, pattern := range patterns {
+		if _, isLiteral := LiteralNode(pattern); !isLiteral {
+			hidden[i] = replaceRuns(globSyntax, pattern, func(run, _ string) string { return h.hide(run) })
 		}
-		masked.Sub = append(masked.Sub, char)
 	}
-	*tree = masked
-	return isChanged
+	return hidden, h.words
 }
 
-// globElement matches a character class, an escaped character or any other character of a node pattern.
-var globElement = regexp.MustCompile(`(?s)\[(\\.|[^\\\]])*\]|\\.|.`)
+// hider collects the words of some patterns.
+type hider struct {
+	original string // has no stand-in
+	words    Words
+}
 
-// MaskGlob is MaskRegexp for a valid node pattern.
-func MaskGlob(pattern string) string {
-	return globElement.ReplaceAllStringFunc(pattern, func(element string) string {
-		if element[0] != '[' && strings.ContainsFunc(element, isText) {
-			return "?"
+func (h *hider) hideInRegexp(pattern string) string {
+	return replaceRuns(regexpSyntax, pattern, func(run, rest string) string {
+		word := run
+		if repetition.MatchString(rest) {
+			word = lastCharacter.FindStringSubmatch(run)[1]
 		}
-		return element
+		return h.hide(word) + run[len(word):]
 	})
 }
 
-// regexpFragment matches the opening of a group with flags or a name, or else the text up to the next (, ) or |.
-var regexpFragment = regexp.MustCompile(`(?s)\(\?(?:P?<\w+>|[\w-]*:?)|((?:\\.|\[(?:\\.|[^\\\]])*\]|[^\\()|])+)`)
+// hide returns the stand-in of a run, or the run itself if it is no word.
+func (h *hider) hide(run string) string {
+	if len(run) < minWordBytes || !strings.ContainsFunc(run, isHidden) {
+		return run
+	}
 
-// SpelledFragments returns the parts of a regular expression, between its parentheses and alternatives, that have a
-// literal letter or digit. Each matches anywhere in a value.
-func SpelledFragments(pattern string) (fragments []*regexp.Regexp) {
-	for _, found := range regexpFragment.FindAllStringSubmatch(pattern, -1) {
-		text := strings.TrimLeft(found[1], "*+?") // these repeat the preceding group
-		if re, err := regexp.Compile("(?s)" + text); err == nil && MaskRegexp(text) != text {
-			fragments = append(fragments, re)
+	standIn := firstStandIn
+	if len(h.words) > 0 {
+		standIn = h.words[len(h.words)-1].standIn + 1
+	}
+	for strings.ContainsRune(h.original, standIn) {
+		standIn++
+	}
+	h.words = append(h.words, newWord(standIn, run))
+	return string(standIn)
+}
+
+// replaceRuns replaces each text that a group of syntax matches. It passes the remaining pattern too.
+func replaceRuns(syntax *regexp.Regexp, pattern string, replace func(run, rest string) string) string {
+	var b strings.Builder
+	end := 0
+	for _, found := range syntax.FindAllStringSubmatchIndex(pattern, -1) {
+		for group := range slices.Chunk(found[2:], 2) {
+			if from, to := group[0], group[1]; from < to {
+				b.WriteString(pattern[end:from])
+				b.WriteString(replace(pattern[from:to], pattern[to:]))
+				end = to
+			}
 		}
 	}
-	return fragments
+	return b.String() + pattern[end:]
 }

@@ -1,26 +1,130 @@
 package erasure
 
 import (
-	"fmt"
+	"encoding/hex"
+	"slices"
+	"strings"
 	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestMask_HidesLettersAndDigits(t *testing.T) {
-	f := func(mask func(string) string, pattern, want string) {
-		t.Helper()
-		if got := mask(pattern); got != want || mask(got) != got {
-			t.Errorf("the mask of %s is %s, and then %s, want %s", pattern, got, mask(got), want)
+// showStandIns writes each stand-in as #.
+func showStandIns(text string) string {
+	return strings.Map(func(r rune) rune {
+		if r >= firstStandIn {
+			return '#'
 		}
-	}
-	f(MaskRegexp, `.*ann@x\.org/[0-9]+`, `(?s:.*...@.\..../[0-9]+)`)
-	f(MaskRegexp, `(?i)zoë+|-`, `(?s:..(?:.)+|-)`)
-	f(MaskRegexp, `.*@\d+`, `.*@\d+`)
-	f(MaskGlob, `ann-[0-9a\]]\z\**`, `???-[0-9a\]]?\**`)
+		return r
+	}, text)
 }
 
-func TestSpelledFragments_SplitsAtGroupsAndAlternatives(t *testing.T) {
-	const pattern, want = `(?:ann|b\|b)+-x[(|]|(?P<n>\d+)(?i)@.*|cy`, `[(?s)ann (?s)b\|b (?s)-x[(|] (?s)cy]`
-	if got := fmt.Sprint(SpelledFragments(pattern)); got != want {
-		t.Errorf("SpelledFragments(%s) = %s, want %s", pattern, got, want)
+func TestHideInRegexp_TakesOutLiteralRuns(t *testing.T) {
+	f := func(pattern, want string) {
+		t.Helper()
+		h := hider{original: pattern}
+		if got := showStandIns(h.hideInRegexp(pattern)); got != want {
+			t.Errorf("%s is hidden as %s, want %s", pattern, got, want)
+		}
 	}
+	f(`canary-.*`, `#.*`)
+	f(`ann@x.org|10\.0\.0\.1|bob`, `#|#|#`)
+	f(`(?i)(?P<name>zoë)s?-users?\d{1,3}`, `(?i)(?P<name>#)s?#s?\d{1,3}`)
+	f(`\Qa+b@x.org\E|\Qabcd\E*`, `\Q#\E|\Q#d\E*`)
+	f(`[abc[:alpha:]]\p{Greek}\x41\101ab|.*@-.*`, `[abc[:alpha:]]\p{Greek}\x41\101ab|.*@-.*`)
+}
+
+func TestHideInNodes_TakesOutTheRunsOfWildcardPatterns(t *testing.T) {
+	hidden, _ := HideInNodes([]string{`ann-[0-9a\]]\z\*b*`, "web-1", "a?"})
+	if got, want := showStandIns(strings.Join(hidden, " ")), `#[0-9a\]]#* web-1 a?`; got != want {
+		t.Errorf("HideInNodes = %s, want %s", got, want)
+	}
+}
+
+func textOf(pieces ...string) *rapid.Generator[string] {
+	return rapid.Map(rapid.SliceOfN(rapid.SampledFrom(pieces), 1, 6), func(l []string) string { return strings.Join(l, "") })
+}
+
+var someValue = textOf("abc", "ABC", "ab", "c", "a", "-", ".", "*", `\`, `"`, "12", "ſſ", "SS", "ǅ")
+
+func TestHideInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
+	somePattern := textOf("abc", "aBc", "ab", "c", "12", "ss", "ǅ", "-", `"`, ".", `\.`, `\\`, ".*", ".*", "|", "*", "?", "{0,2}", "{", "(abc|c)", "(?i)",
+		"[abc]", "[^]abc]", `\d`, `\x61`, `\141`, `\pL`, `\Q`, `\E`, `\b`, "\u3400")
+	rapid.Check(t, func(t *rapid.T) {
+		operator := rapid.SampledFrom([]string{"=~", "!~"}).Draw(t, "operator")
+		original, err := window.ParseSelector("m{" + formatCondition("a", operator, somePattern.Draw(t, "pattern")) + "}")
+		if err != nil {
+			return
+		}
+		hidden, words := HideInSelector(original.String())
+
+		for _, value := range rapid.SliceOfN(someValue, 20, 20).Draw(t, "values") {
+			m := window.Metric("m{" + formatCondition("a", "=", value) + "}")
+			texts := make(Dictionary)
+			texts.AddMetric(m)
+			text, rest := words.RevealInSelector(hidden, texts)
+			revealed, err := window.ParseSelector(text)
+			if err != nil || revealed.Match(m) != original.Match(m) || len(rest) == 0 && text != original.String() {
+				t.Fatalf("%s is revealed as %s (%v), which differs for %s", original, text, err, m)
+			}
+		}
+	})
+}
+
+func TestHideInNodes_KeepsTheSelectionAfterReveal(t *testing.T) {
+	somePattern := textOf("abc", "ABC", "ab", "c", "12", "-", "*", "*", "?", `\*`, `\\`, `\a`, "[abc]", `[!\]abc]`)
+	rapid.Check(t, func(t *rapid.T) {
+		patterns := rapid.SliceOfN(somePattern, 1, 3).Draw(t, "patterns")
+		original, err := window.CompileNodes(patterns)
+		if err != nil {
+			t.Fatal(err)
+		}
+		hidden, words := HideInNodes(patterns)
+
+		for _, id := range rapid.SliceOfN(someValue, 20, 20).Draw(t, "nodes") {
+			texts := make(Dictionary)
+			texts.Add(id)
+			list, rest := words.RevealInNodes(hidden, texts)
+			revealed, err := window.CompileNodes(list)
+			if err != nil || revealed.Match(id) != original.Match(id) || len(rest) == 0 && !slices.Equal(list, patterns) {
+				t.Fatalf("%q is revealed as %q (%v), which differs for %s", patterns, list, err, id)
+			}
+		}
+	})
+}
+
+func TestHideInSelector_StaysWithinTheLimitOfAPattern(t *testing.T) {
+	pattern := strings.Repeat("ann|", window.MaxPatternBytes/4-1) + "jo|a"
+	hidden, words := HideInSelector(`m{user=~"` + pattern + `"}`)
+	if want := `m{user=~"` + strings.ReplaceAll(pattern, "ann", "#") + `"}`; showStandIns(hidden) != want || len(words) == 0 {
+		t.Errorf("HideInSelector = %s, want %s", showStandIns(hidden), want)
+	}
+}
+
+// State files hold words, so their bytes must never change. The hash is that of ABC.
+func TestWords_ArePinned(t *testing.T) {
+	_, words := HideInNodes([]string{"aB-c*"})
+	b := words.Append(nil)
+	if got, want := hex.EncodeToString(b), "01"+"8068"+"0431302d31"+"b5d4045c3f466fa9"; got != want || words.EncodedBytes() != len(b)-1 {
+		t.Errorf("Append = %s with EncodedBytes %d, want %s", got, words.EncodedBytes(), want)
+	}
+}
+
+func FuzzReadWords(f *testing.F) {
+	_, words := HideInSelector(`m{a=~"Abc\\.d.*|xyz"}`)
+	f.Add(words.Append(nil), "abc.d")
+	f.Fuzz(func(t *testing.T, data []byte, text string) {
+		r := binread.Reader{Rest: data}
+		words := ReadWords(&r)
+		if r.Err != nil {
+			return
+		}
+		if again := ReadWords(&binread.Reader{Rest: words.Append(nil)}); !slices.Equal(again, words) {
+			t.Errorf("%v is read back as %v", words, again)
+		}
+		words.RevealInNodes([]string{"\u3400*"}, Dictionary{"": text})
+	})
 }

@@ -57,10 +57,22 @@ func (d Dictionary) Reveal(text string) string {
 	return text
 }
 
+// Knows reports whether Reveal would replace a token in any of the selectors or node patterns.
+func (d Dictionary) Knows(texts ...string) bool {
+	for _, text := range texts {
+		for _, token := range tokenPattern.FindAllString(text, -1) {
+			if _, ok := d[token]; ok {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// Condition returns a condition on a label, such as user!="a", in the syntax of a selector.
-func Condition(label, operator, value string) string {
+// formatCondition returns a condition on a label, such as user!="a", in the syntax of a selector.
+func formatCondition(label, operator, value string) string {
 	return label + operator + `"` + valueEscaper.Replace(value) + `"`
 }
 
@@ -87,7 +99,7 @@ func ReplaceInSelector(selector string, replace func(string) string) string {
 	var conditions []string
 	if metric, isClosed := sel.Metric(); isClosed {
 		for _, l := range metric.Labels() {
-			conditions = append(conditions, Condition(replaceLabel(l.Name), "=", replaceValue(l.Value)))
+			conditions = append(conditions, formatCondition(replaceLabel(l.Name), "=", replaceValue(l.Value)))
 		}
 	} else {
 		for _, c := range sel.Conditions() {
@@ -96,19 +108,19 @@ func ReplaceInSelector(selector string, replace func(string) string) string {
 			case parts.Pattern != "" || parts.Values[0] == "":
 				conditions = append(conditions, label+strings.TrimPrefix(c.String(), c.Label()))
 			case parts.Negated:
-				conditions = append(conditions, Condition(label, "!=", replace(parts.Values[0])))
+				conditions = append(conditions, formatCondition(label, "!=", replace(parts.Values[0])))
 			default:
-				conditions = append(conditions, Condition(label, "=", replace(parts.Values[0])))
+				conditions = append(conditions, formatCondition(label, "=", replace(parts.Values[0])))
 			}
 		}
 		conditions = append(conditions, "*")
 	}
-	return JoinSelector(replace(sel.Name()), conditions)
+	return joinSelector(replace(sel.Name()), conditions)
 }
 
-// JoinSelector returns the canonical selector with a name and some conditions, of which the last may be *. If that
+// joinSelector returns the canonical selector with a name and some conditions, of which the last may be *. If that
 // exceeds the limits of a selector, it selects the whole name instead.
-func JoinSelector(name string, conditions []string) string {
+func joinSelector(name string, conditions []string) string {
 	sel, err := window.ParseSelector(name + "{" + strings.Join(conditions, ",") + "}")
 	if err != nil {
 		return name + "{*}"

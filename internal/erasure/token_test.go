@@ -51,7 +51,7 @@ func TestReplaceInSelector_WidensBeyondTheLimits(t *testing.T) {
 		conditions = append(conditions, fmt.Sprintf(`l%d="v"`, i))
 	}
 	lengthen := func(text string) string { return strings.ReplaceAll(text, "v", strings.Repeat("v", 100)) }
-	if got := ReplaceInSelector(JoinSelector("m", conditions), lengthen); got != "m{*}" {
+	if got := ReplaceInSelector(joinSelector("m", conditions), lengthen); got != "m{*}" {
 		t.Errorf("ReplaceInSelector = %.40s, want m{*}", got)
 	}
 }

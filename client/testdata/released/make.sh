@@ -123,7 +123,7 @@ if "$dmt" explain --help >/dev/null 2>&1; then
 fi
 if "$dmt" status | grep -q '^format  *[1-9][0-9]'; then
 	"$dmt" add 'size{kind="erased"}' 1000 2000 --node erased
-	"$dmt" delete 'size{kind="erased"}' --yes
+	"$dmt" delete 'size{kind=~"eras.*"}' --node 'eras*' --yes
 	"$dmt" compact
 	echo '{"metric":"size{*}","by":"node"}' >>queries
 

@@ -328,7 +328,8 @@ func TestSources_ExcludedValuesAreNoGap(t *testing.T) {
 
 func TestSources_ErasedNamesAreNoGap(t *testing.T) {
 	all := window.Span{From: window.MinTime, To: window.MaxTime}
-	for want, d := range map[string]storage.Deletion{"{} 1": {Metric: shop, Nodes: []string{"bad"}, Span: all}, "": {Metric: shop, Span: all}} {
+	for pattern, want := range map[string]string{"bad": "{} 1", "bad*": "{} 1", "*": ""} {
+		d := storage.Deletion{Metric: shop, Nodes: []string{pattern}, Span: all}
 		withTwoSources(t, remotewrite.Options{}, func(s *twoSources) {
 			for _, node := range []string{"a", "bad"} {
 				s.scrape(shop, node, longAgo, 1000)

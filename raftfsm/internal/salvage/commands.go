@@ -20,11 +20,11 @@ type deleteSuspect struct {
 	storage.Deletion
 	metrics   window.Selector
 	nodes     window.NodeMatcher
-	hasTokens bool // the directory has erased some of its names
+	hasHashes bool // the directory has erased some of its names, or the words of its patterns
 
 	// repeats holds the deletes to repeat, because the cluster has selected values that the directory has not.
 	repeats       []storage.Deletion
-	checkedSeries map[seriesKey]bool // only with tokens
+	checkedSeries map[seriesKey]bool // only with hashes
 }
 
 type deleteSuspects []deleteSuspect
@@ -32,7 +32,7 @@ type deleteSuspects []deleteSuspect
 func findUnrecordedDeletes(own, cluster *storage.DB) (suspects deleteSuspects, err error) {
 	// Only one side may have erased the names of a delete.
 	hashAll := func(d storage.Deletion) storage.Deletion {
-		return d.ReplaceTexts(func(text string) string {
+		return d.Hide(func(text string) string {
 			if erasure.HasToken(text) {
 				return text
 			}
@@ -46,7 +46,7 @@ func findUnrecordedDeletes(own, cluster *storage.DB) (suspects deleteSuspects, e
 		hashed := hashAll(d)
 		i := slices.IndexFunc(recorded, func(r storage.Deletion) bool {
 			r.Span.From = d.Span.From
-			return isSameSelection(r, hashed)
+			return r.Equal(hashed)
 		})
 		if i >= 0 {
 			recorded = slices.Delete(recorded, i, i+1)
@@ -63,7 +63,7 @@ func findUnrecordedDeletes(own, cluster *storage.DB) (suspects deleteSuspects, e
 }
 
 func newDeleteSuspect(d storage.Deletion) (s deleteSuspect, err error) {
-	s = deleteSuspect{Deletion: d, hasTokens: d.HasTokens()}
+	s = deleteSuspect{Deletion: d, hasHashes: d.HasHashes()}
 	if s.metrics, err = window.ParseSelector(d.Metric); err == nil {
 		s.nodes, err = window.CompileNodes(d.Nodes)
 	}
@@ -79,7 +79,7 @@ func (l deleteSuspects) noteSurplus(key seriesKey, span window.Span) {
 	for i := range l {
 		switch d := &l[i]; {
 		case !span.Overlaps(d.Span):
-		case d.hasTokens:
+		case d.hasHashes:
 			d.noteErasedSurplus(key)
 		case len(d.repeats) == 0 && d.selects(key):
 			d.repeats = append(d.repeats, d.Deletion)
@@ -87,7 +87,7 @@ func (l deleteSuspects) noteSurplus(key seriesKey, span window.Span) {
 	}
 }
 
-// noteErasedSurplus is noteSurplus for a delete with tokens. The series of the cluster supplies their texts.
+// noteErasedSurplus is noteSurplus for a delete with hashes. The series of the cluster supplies their texts.
 func (d *deleteSuspect) noteErasedSurplus(key seriesKey) {
 	if d.checkedSeries[key] {
 		return
@@ -100,20 +100,20 @@ func (d *deleteSuspect) noteErasedSurplus(key seriesKey) {
 	texts := make(erasure.Dictionary)
 	texts.AddMetric(window.Metric(key.metric))
 	texts.Add(key.node)
-	revealed, err := newDeleteSuspect(d.ReplaceTexts(texts.Reveal))
-	if err != nil || !revealed.selects(key) { // ReplaceTexts returns a valid delete
+	revealed, err := newDeleteSuspect(d.Reveal(texts))
+	if err != nil || !revealed.selects(key) { // Reveal returns a valid delete
 		return
 	}
 
-	// A token that remains would select nothing, or as an exception spare nothing.
+	// A hash that remains would select nothing, or as an exception spare nothing.
 	repeat := revealed.Deletion
-	if erasure.HasToken(repeat.Metric) {
-		repeat.Metric = key.metric
+	if erasure.HasToken(repeat.Metric) || len(repeat.MetricWords) > 0 {
+		repeat.Metric, repeat.MetricWords = key.metric, nil
 	}
-	if erasure.HasToken(repeat.Nodes...) {
-		repeat.Nodes = []string{window.EscapeNode(key.node)}
+	if erasure.HasToken(repeat.Nodes...) || len(repeat.NodeWords) > 0 {
+		repeat.Nodes, repeat.NodeWords = []string{window.EscapeNode(key.node)}, nil
 	}
-	if !slices.ContainsFunc(d.repeats, func(o storage.Deletion) bool { return isSameSelection(o, repeat) }) {
+	if !slices.ContainsFunc(d.repeats, repeat.Equal) {
 		d.repeats = append(d.repeats, repeat)
 	}
 }
@@ -128,10 +128,6 @@ func (l deleteSuspects) lost() (commands []storage.Entry) {
 		}
 	}
 	return commands
-}
-
-func isSameSelection(a, b storage.Deletion) bool {
-	return a.Metric == b.Metric && a.Span == b.Span && slices.Equal(a.Nodes, b.Nodes)
 }
 
 // findLostSettings returns the commands that give the cluster the quarantines, retention and
@@ -152,7 +148,7 @@ func findLostRulings(own, cluster *storage.DB) (commands []storage.Entry) {
 	for _, r := range ours {
 		// A rule that the cluster has ended is known to it, unless it ended before this one began.
 		isKnown := slices.ContainsFunc(theirs, func(t storage.Ruling) bool {
-			return t.Release == r.Release && isSameSelection(t.Deletion, r.Deletion) && (t.Ended == 0 || t.EndedMs >= r.AtMs)
+			return t.Release == r.Release && t.Equal(r.Deletion) && (t.Ended == 0 || t.EndedMs >= r.AtMs)
 		})
 
 		// A release ends together with its quarantine, which may still be active in the cluster.

@@ -8,23 +8,27 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// A delete with tokens is listed with the names of the cluster's series, and never with a token.
-func TestLostDelete_HasNoToken(t *testing.T) {
+// A delete with hashes is listed with the names of the cluster's series. It never has a hash, or selects more.
+func TestLostDelete_HasNoHash(t *testing.T) {
 	a, b := erasure.Token("a"), erasure.Token("b")
 	f := func(want, selector string, nodes ...string) {
 		t.Helper()
-		suspect, err := newDeleteSuspect(storage.Deletion{Metric: selector, Nodes: nodes, Span: allOfM.Span})
+		d := storage.Deletion{Metric: selector, Nodes: nodes, Span: allOfM.Span}
+		suspect, err := newDeleteSuspect(d.Hide(func(text string) string { return text }))
 		if err != nil {
 			t.Fatal(err)
 		}
 
 		suspects := deleteSuspects{suspect}
-		for _, key := range []seriesKey{{`m{user="a"}`, "a"}, {`m{user="a"}`, "n"}, {`m{user="c"}`, "n"}} {
+		for _, key := range []seriesKey{{`m{user="a"}`, "a"}, {`m{user="a"}`, "n"}, {`m{user="cat"}`, "web-1"}} {
 			suspects.noteSurplus(key, allOfM.Span)
 		}
 		got := ""
 		for _, e := range suspects.lost() {
 			got += fmt.Sprint(e.Deletion.Metric, e.Deletion.Nodes)
+			if e.Deletion.HasHashes() {
+				t.Errorf("the lost delete %v has a hash", e.Deletion)
+			}
 		}
 		if got != want {
 			t.Errorf("the lost deletes for %s on %v are %s, want %s", selector, nodes, got, want)
@@ -33,6 +37,12 @@ func TestLostDelete_HasNoToken(t *testing.T) {
 
 	f(`m{user="a",*}[]`, `m{user="`+a+`",*}`)
 	f(``, `m{user="`+b+`",*}`)
-	f(`m{user="c"}[]`, `m{user!="`+a+`"}`)
+	f(`m{user="cat"}[]`, `m{user!="`+a+`"}`)
 	f(`m{*}[a]`, `m{*}`, a, b)
+
+	f(`m{user=~"cat.*"}[web-*]`, `m{user=~"cat.*"}`, "web-*")
+	f(``, `m{user=~"dog.*"}`)
+	f(``, `m{*}`, "job-*")
+	f(`m{user="cat"}[]`, `m{user!~"a|dog"}`)
+	f(`m{*}[web-1]`, `m{*}`, "job-*", "web-*")
 }

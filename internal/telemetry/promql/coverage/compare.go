@@ -468,15 +468,13 @@ type exclusion struct {
 // names in a delete.
 func (s *surveyor) compileExclusions(list []storage.Quarantine) error {
 	var texts erasure.Dictionary
-	if slices.ContainsFunc(list, func(q storage.Quarantine) bool { return q.HasTokens() }) {
+	if slices.ContainsFunc(list, func(q storage.Quarantine) bool { return q.HasHashes() }) {
 		texts = s.scrapedTexts()
 	}
 
 	s.exclusions = nil
 	for _, q := range list {
-		if q.HasTokens() {
-			q.Deletion = q.ReplaceTexts(texts.Reveal)
-		}
+		q.Deletion = q.Reveal(texts)
 		nodes, err := window.CompileNodes(q.Nodes)
 		if err != nil {
 			return err
