@@ -47,3 +47,29 @@ func TestDelete_IsPreparedUnderOverload(t *testing.T) {
 		}
 	})
 }
+
+// A leader with a wrong clock cannot commit the waiting values of a delete. Its error makes the server retry the delete
+// until the leadership has moved. It accepts a delete without such values.
+func TestDelete_LeavesItsPreparationToALeaderWithARightClock(t *testing.T) {
+	bubble(t, func(t *testing.T) { // fake time keeps the next health check from clearing the flag
+		c := startInmemCluster(t, 1, nil)
+		c.ingest(testBatch(t, 1, 1, "n", 1))
+		n := c.leader().running()
+		n.BeforeDelete(func(ctx context.Context, d *storage.Deletion) error {
+			if d.Metric != "m" {
+				return nil
+			}
+			return n.AdmitsRequest(ctx)
+		})
+		synctest.Wait()
+
+		n.memberHealth.clockSkewed.Store(true)
+		if _, err := n.Delete(t.Context(), Delete{Metric: "m"}); !errors.Is(err, ErrNoLeader) {
+			t.Errorf("Delete with waiting values = %v, want ErrNoLeader", err)
+		}
+		if _, err := n.Delete(t.Context(), Delete{Metric: "other"}); err != nil {
+			t.Errorf("Delete without waiting values = %v, want nil", err)
+		}
+		c.awaitCounts(map[string]uint64{"n": 1})
+	})
+}
