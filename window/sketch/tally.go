@@ -150,14 +150,8 @@ func (r *Recorder) addTallyCounter(i int32, word uint64) {
 	if n == 0 {
 		return
 	}
-	if len(r.pages) == 0 {
-		// The recorder still keeps its bins in a list, so switch to counter arrays. r.sparseSketch
-		// keeps the minimum and maximum.
-		r.resetMetadataOfPages()
-		r.moveBinsToPages()
-	}
-	r.ensurePage(i, false).add(uint8(i), n)
-	r.valueCountInPages += n
+	r.addToBin(pageNumber(int(i), 0), uint8(i), n)
+	r.count += n
 	r.sum = r.sum.add(signedProduct(int64(binLowerBoundInt(i, 0)), n))
 	var carry uint64
 	r.sum.low, carry = bits.Add64(r.sum.low, word>>tallyCountBits, 0)
