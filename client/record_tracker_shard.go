@@ -10,7 +10,7 @@ import (
 
 const (
 	// trackerShards is the number of locks over which a MedianTracker spreads its nodes. More
-	// shards reduce contention on many cores and cost 128 bytes each.
+	// shards reduce contention on many cores and cost 128 bytes each. inMemoryTotal allows at most 64.
 	trackerShards = 64
 
 	// nodeIdleSeconds is how long a node may be idle before the tracker frees its state. A larger
@@ -29,13 +29,9 @@ type trackerShard struct {
 	mu             sync.Mutex
 	rejectErr      *RefusedError // if set, all values are rejected with this error
 	recorderByNode map[string]*nodeRecorder
+	unmerged       *unmergedValues // the values of all nodes; nil if the tracker has a cluster
 
-	// A tracker without a cluster records the values of all nodes in one sketch.
-	hasNoCluster         bool
-	allNodesRecorder     sketch.Recorder
-	minOffset, maxOffset int64 // range of its timestamps, in seconds from MedianTracker.createdAt
-
-	_ [8]byte // padding against false sharing between shards
+	_ [96]byte // padding against false sharing between shards
 }
 
 // nodeRecorder holds the current bucket of one node.
@@ -62,7 +58,7 @@ func (s *trackerShard) getOrCreateNodeRecorder(source *sourceState, nodeID strin
 		return nil, newRefusedError(err, ReasonBadNode)
 	}
 	r := placeholderNodeRecorder
-	if !s.hasNoCluster {
+	if s.unmerged == nil {
 		r = new(nodeRecorder)
 	}
 	if s.recorderByNode == nil {
