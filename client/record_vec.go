@@ -25,29 +25,29 @@ type Vec struct {
 
 	mu          sync.RWMutex // guards the fields below
 	entryByHash map[uint64]vecEntry
-	hasEntry    map[*Handle]bool
-	prunedAt    int64 // the bucket of the last pruning, numbered as in metricTable
+	// An overflow handle stands in only until the next bucket, which may have room for the combination.
+	overflowByHash map[uint64]vecEntry
+	hasEntry       map[*Handle]bool
+	prunedAt       int64 // the bucket of the last pruning, numbered as in metricTable
 }
 
-// vecEntry is a cached combination of label values.
+// vecEntry is a cached combination of label values. With more than four words, it would not stay in registers.
 type vecEntry struct {
 	values []string
 	handle *Handle
-
-	// An overflow handle stands in only until the next bucket, which may have room for the combination.
-	isOverflow bool
 }
 
 // Vec returns a Vec for a metric name without labels, and the names of its labels. If a name is invalid or
 // repeated, all values are rejected, and Flush and Err report the loss.
 func (r *Recorder) Vec(name string, labelNames ...string) *Vec {
 	return &Vec{
-		recorder:    r,
-		name:        name,
-		labelNames:  slices.Clone(labelNames),
-		seed:        maphash.MakeSeed(),
-		entryByHash: make(map[uint64]vecEntry),
-		hasEntry:    make(map[*Handle]bool),
+		recorder:       r,
+		name:           name,
+		labelNames:     slices.Clone(labelNames),
+		seed:           maphash.MakeSeed(),
+		entryByHash:    make(map[uint64]vecEntry),
+		overflowByHash: make(map[uint64]vecEntry),
+		hasEntry:       make(map[*Handle]bool),
 	}
 }
 
@@ -64,8 +64,8 @@ func (v *Vec) With(values ...string) *Handle {
 
 	v.mu.RLock()
 	entry, ok := v.entryByHash[hash]
-	if entry.isOverflow && v.prunedAt != v.recorder.sender.metrics.bucket.Load() {
-		ok = false
+	if !ok && v.prunedAt == v.recorder.sender.metrics.bucket.Load() {
+		entry, ok = v.overflowByHash[hash]
 	}
 	v.mu.RUnlock()
 	if ok && slices.Equal(entry.values, values) {
@@ -87,7 +87,7 @@ func (v *Vec) With(values ...string) *Handle {
 
 	h, isOverflow := v.recorder.handleOrOverflow(metric)
 	if sizeBytes <= window.MaxMetricBytes {
-		v.cacheEntry(hash, vecEntry{copies, h, isOverflow})
+		v.cacheEntry(hash, vecEntry{copies, h}, isOverflow)
 	}
 	return h
 }
@@ -106,7 +106,7 @@ func (v *Vec) buildMetric(values []string) (window.Metric, error) {
 }
 
 // cacheEntry keeps the first entry of each handle, which Options.MaxMetrics bounds, and maxVecAliases others.
-func (v *Vec) cacheEntry(hash uint64, entry vecEntry) {
+func (v *Vec) cacheEntry(hash uint64, entry vecEntry, isOverflow bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 
@@ -115,19 +115,24 @@ func (v *Vec) cacheEntry(hash uint64, entry vecEntry) {
 		v.prune()
 	}
 
-	aliases := len(v.entryByHash) - len(v.hasEntry)
+	aliases := len(v.entryByHash) + len(v.overflowByHash) - len(v.hasEntry)
 	if v.hasEntry[entry.handle] && aliases >= maxVecAliases {
 		return
 	}
-	v.entryByHash[hash] = entry
+	if isOverflow {
+		v.overflowByHash[hash] = entry
+	} else {
+		v.entryByHash[hash] = entry
+	}
 	v.hasEntry[entry.handle] = true
 }
 
 // prune removes the entries of released handles and of overflow. The caller holds v.mu.
 func (v *Vec) prune() {
+	clear(v.overflowByHash)
 	clear(v.hasEntry)
 	for hash, entry := range v.entryByHash {
-		if entry.isOverflow || entry.handle.isReleased.Load() {
+		if entry.handle.isReleased.Load() {
 			delete(v.entryByHash, hash)
 		} else {
 			v.hasEntry[entry.handle] = true

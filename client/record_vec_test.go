@@ -83,13 +83,13 @@ func TestVec_OverflowsWithBoundedMemory(t *testing.T) {
 				t.Errorf("%s has %d values, want %d", metric, got, want)
 			}
 		}
-		if got, want := len(vec.entryByHash), limit+1+maxVecAliases; got != want {
+		if got, want := len(vec.entryByHash)+len(vec.overflowByHash), limit+1+maxVecAliases; got != want {
 			t.Errorf("%d combinations are cached, want %d", got, want)
 		}
 
 		vec = rec.Vec("m", "path")
 		vec.With(strings.Repeat("x", window.MaxMetricBytes+1))
-		if len(vec.entryByHash) != 0 {
+		if len(vec.entryByHash)+len(vec.overflowByHash) != 0 {
 			t.Error("an overlong value is cached, want none")
 		}
 		mustClose(t, c)
