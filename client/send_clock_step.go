@@ -1,16 +1,23 @@
 package client
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
+
+// uptimeLifetime is how long clock readings reuse the uptime, which costs a system call. A larger value adds to the
+// error of a whole second that the uptime has anyway.
+const uptimeLifetime = 100 * time.Millisecond
 
 // stepDetector notices that the wall clock has been set.
 type stepDetector struct {
 	origin        time.Time // of clockReading.monotonic
 	last          clockReading
 	nextWarningAt time.Duration // on the monotonic clock
+
+	withFreshUptime atomic.Pointer[clockReading] // the last reading that has read the uptime; needs no lock
 }
 
 // clockReading holds the node's clocks at one moment.
@@ -34,7 +41,19 @@ func (r clockReading) stepSince(earlier clockReading) time.Duration {
 }
 
 func (s *sender) readClocks() clockReading {
-	return clockReading{wall: s.now(), monotonic: time.Since(s.nodeClock.steps.origin), uptime: readUptime()}
+	steps := &s.nodeClock.steps
+	now := clockReading{wall: s.now(), monotonic: time.Since(steps.origin)}
+
+	// A suspend stops the monotonic clock, so only the wall clock shows that the uptime has advanced.
+	fresh := steps.withFreshUptime.Load()
+	if fresh != nil && now.monotonic-fresh.monotonic < uptimeLifetime && now.wall.Round(0).Sub(fresh.wall).Abs() < uptimeLifetime {
+		now.uptime = fresh.uptime
+		return now
+	}
+
+	now.uptime = readUptime()
+	steps.withFreshUptime.Store(new(now))
+	return now
 }
 
 // hasUnhandledStep reports whether the clock has been set since the current bucket began. The caller holds sender.mu.

@@ -30,6 +30,27 @@ func TestClockReading_StepSince(t *testing.T) {
 	f(0, tick, 0, -tick)
 }
 
+func TestReadClocks_ReusesOnlyARecentUptime(t *testing.T) {
+	f := func(sleep, step time.Duration, wantReused bool) {
+		synctest.Test(t, func(t *testing.T) {
+			c, _, _ := newTestClient(t, Options{})
+			clock := injectWallClock(c)
+			const marker = time.Nanosecond // a real uptime has whole seconds
+			c.sender.nodeClock.steps.withFreshUptime.Load().uptime = marker
+
+			time.Sleep(sleep)
+			clock.offset.Add(int64(step))
+			if isReused := c.sender.readClocks().uptime == marker; isReused != wantReused {
+				t.Errorf("after %v and a step of %v: uptime reused = %v, want %v", sleep, step, isReused, wantReused)
+			}
+		})
+	}
+	f(uptimeLifetime/2, 0, true)
+	f(0, time.Hour, false) // a suspend looks like this
+	f(0, -time.Hour, false)
+	f(uptimeLifetime, -uptimeLifetime, false)
+}
+
 func TestClient_LogsAClockStepWhileValuesAreUnsent(t *testing.T) {
 	f := func(injected fault, step time.Duration, steps, want int) {
 		synctest.Test(t, func(t *testing.T) {
