@@ -3,11 +3,11 @@ package storage
 import (
 	"encoding/binary"
 	"fmt"
-	"os"
 	"runtime"
-	"strings"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // BenchmarkMarked simulates processes that each send 20 cumulative histograms, evenly spread in
@@ -61,9 +61,9 @@ func BenchmarkMarked(b *testing.B) {
 					if len(list) > 0 {
 						send(list, keys)
 					}
-					began, cpu, bytes := time.Now(), cpuTime(), bytesWritten()
+					began, cpu, bytes := time.Now(), cpuTime(), testenv.BytesWritten()
 					mustFlush(b, db)
-					took, flush, written = took+time.Since(began), flush+cpuTime()-cpu, written+bytesWritten()-bytes
+					took, flush, written = took+time.Since(began), flush+cpuTime()-cpu, written+testenv.BytesWritten()-bytes
 				}
 				for part := range parts {
 					interval(part)
@@ -86,16 +86,4 @@ func BenchmarkMarked(b *testing.B) {
 			})
 		}
 	}
-}
-
-// bytesWritten returns the bytes that the process has written to files, or 0 if the system does not
-// report it.
-func bytesWritten() (n int64) {
-	stats, err := os.ReadFile("/proc/self/io")
-	if err != nil {
-		return 0
-	}
-	_, after, _ := strings.Cut(string(stats), "wchar: ")
-	_, _ = fmt.Sscan(after, &n)
-	return n
 }

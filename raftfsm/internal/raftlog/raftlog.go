@@ -63,7 +63,8 @@ type Store struct {
 }
 
 // largeEntryBytes is the size from which an entry is written straight to raft.db instead of the
-// journal. A larger value saves fdatasyncs but writes more bytes twice.
+// journal. A larger value writes more bytes twice. With a smaller one, ordinary requests of remote write wait for two
+// or three fdatasyncs instead of one; see BenchmarkStore_Append.
 const largeEntryBytes = 128 << 10
 
 // shouldJournal reports whether an append is small enough for the journal.
@@ -216,8 +217,11 @@ func (s *Store) StoreLogs(entries []*raft.Log) error {
 	if len(entries) == 0 {
 		return nil
 	}
+	return s.appendEntries(entries, shouldJournal(entries))
+}
+
+func (s *Store) appendEntries(entries []*raft.Log, journaled bool) error {
 	return s.withWriteLock(func() error {
-		journaled := shouldJournal(entries)
 		if err := s.storeEntries(entries, journaled); err != nil {
 			return err
 		}
