@@ -19,10 +19,9 @@ const (
 	// mistake two consecutive exports for one.
 	sameExportWindow = 500 * time.Millisecond
 
-	// For firstReplicaPeriod after a new target's first scrape, only the Prometheus replica that
-	// sent the scrape may create streams for the target. Otherwise the first scrape of another
-	// replica could be mistaken for a later scrape with new series. The period must exceed the
-	// scrape interval. A longer period delays values if the first replica dies.
+	// For firstReplicaPeriod after a new target's first scrape, a point of another Prometheus replica
+	// may be from that replica's own first scrape. The period must exceed the scrape interval. With a
+	// longer one, more first points need proof that they are new.
 	firstReplicaPeriod = 2 * time.Minute
 
 	// scrapeSlack is the tolerance for deciding whether two events of a sender happened at about
@@ -80,9 +79,6 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		// counted a second time.
 		r.Verdict, r.Baseline = Baseline, Forgotten
 		return nil
-	case p.Replica != 0 && sender.hasFirstPoint() && p.Replica != sender.firstReplicaHash && p.At > sender.firstPointAt && p.At-sender.firstPointAt < int64(firstReplicaPeriod):
-		r.Verdict = Superseded
-		return nil
 	}
 	all, err := newHistogramWithLayout(&p)
 	if err != nil {
@@ -116,7 +112,7 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	if r.Baseline == Forgotten && sender.hasExportedBefore(p) {
 		r.reason = &reasonForgottenSeries
 	}
-	st.holdFirstPoint(p, all, r)
+	st.holdFirstPoint(p, all, sender, r)
 	return nil
 }
 
@@ -124,6 +120,32 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 // first export or scrape.
 func (c *cachedSender) hasExportedBefore(p Point) bool {
 	return c.hasFirstPoint() && cmp.Or(p.Appeared, p.At)-c.firstPointAt > int64(sameExportWindow)
+}
+
+// mayBeFirstOfOtherReplica reports whether p may be from the first scrape of a replica that has not sent
+// the sender's first point.
+func (c *cachedSender) mayBeFirstOfOtherReplica(p Point) bool {
+	age := time.Duration(p.At - c.firstPointAt)
+	return p.Replica != 0 && p.Replica != c.firstReplicaHash && 0 < age && age < firstReplicaPeriod
+}
+
+// wasAbsentBefore reports whether an earlier export or scrape has lacked the series of a first point.
+func (st *Stream) wasAbsentBefore(p Point, all histogram, sender *cachedSender) bool {
+	if !sender.hasExportedBefore(p) {
+		return false
+	}
+	if !sender.mayBeFirstOfOtherReplica(p) {
+		return true
+	}
+
+	// Held values lack Point.Appeared, which allows for missed samples of a classic histogram.
+	if st.session.WasScraped == nil || p.Recheck && all.isExplicit() {
+		return false
+	}
+
+	// The first replica's scrape proves nothing, because its point of this series may be delayed.
+	before := cmp.Or(p.Appeared, p.At) - int64(sameExportWindow)
+	return st.session.WasScraped(Source{st.id.Sender.ID, p.Replica}, before-int64(firstReplicaPeriod), before)
 }
 
 // applyFirstDelta ingests the first point of a delta stream. It rejects the point if it may be a
@@ -180,7 +202,7 @@ func (st *Stream) hasOnlyNewValues(p Point, all histogram, sender *cachedSender,
 	switch {
 	case p.Start != 0 && p.Start <= sender.possibleDuplicateCutoff():
 		return false, Forgotten, nil
-	case !sender.hasExportedBefore(p):
+	case !st.wasAbsentBefore(p, all, sender):
 		return startedRecently, UnknownAge, nil
 	case p.Start == 0 && sender.newestEvictedPointAt > lastRestartAt:
 		return false, Forgotten, nil

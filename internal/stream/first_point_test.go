@@ -108,3 +108,54 @@ func TestSession_IgnoresAWaitingScrapeUpToTheWatermark(t *testing.T) {
 		}
 	}
 }
+
+// The replica 1 has sent the target's first scrape. The first point of a series comes from the replica 2, whose own
+// first scrape is at 7 s.
+func TestFirstPoint_OfAnotherReplicaNeedsProof(t *testing.T) {
+	type step struct {
+		replica uint64
+		seconds float64
+		total   uint64
+		want    string
+	}
+	for name, steps := range map[string][]step{
+		"old series":              {{2, 7, 30, "unknown_age"}, {2, 22, 31, "1"}, {1, 0, 29, "superseded"}, {1, 15, 30, "superseded"}},
+		"old series in a backlog": {{2, 7, 30, "unknown_age"}, {2, 67, 31, "1"}, {2, 127, 32, "1"}, {2, 187, 33, "1"}},
+		"between first scrapes":   {{2, 7, 5000, "unknown_age"}, {1, 15, 5001, "superseded+5000"}, {1, 30, 5001, "superseded"}},
+		"late first replica":      {{2, 7, 30, "unknown_age"}, {2, 3607, 31, "1"}, {1, 15, 30, "superseded+30"}},
+		"first replica restarted": {{2, 7, 30, "unknown_age"}, {1, 300, 31, "1"}, {1, 315, 32, "1"}},
+		"own earlier scrape":      {{2, 22, 30, "30"}, {1, 30, 31, "superseded"}},
+	} {
+		for _, form := range []string{"native", "classic"} {
+			s := newFakeStore(t)
+			s.storesSeries = true
+			s.wasScraped = func(_ Source, from, to int64) bool { return from <= at(7) && at(7) < to }
+			s.apply(scrapedIdentity("a"), pointForms[form](0, 0, 100))
+
+			for _, c := range steps {
+				p := pointForms[form](c.seconds, c.total, 0)
+				p.Replica = c.replica
+				if form == "classic" && steps[0].seconds == 7 && c.replica == 2 {
+					p.Appeared = at(7) - int64(scrapeSlack)
+				}
+				if got := describeResult(s.apply(scrapedIdentity("b"), p)); got != c.want {
+					t.Errorf("%s, %s: Next(%+v) = %s", name, form, c, got)
+				}
+			}
+		}
+	}
+}
+
+// The other replica has seen a new name a little earlier. That does not make its values old.
+func TestFirstPoint_OutlastsAnEarlierPointOfAnotherReplica(t *testing.T) {
+	s := newFakeStore(t)
+	s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 100))
+
+	newName := scrapedIdentity("b")
+	newName.Group = 2
+	s.send(newName, scrapedBy(1, 300, 20), "ambiguous")
+	s.send(newName, scrapedBy(2, 298, 18), "late")
+	if got := describeResult(s.apply(newName, scrapedBy(1, 315, 40))); got != "20+20" {
+		t.Errorf("Next(second point) = %s, want 20+20", got)
+	}
+}

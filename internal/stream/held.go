@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"math"
 	"time"
 
@@ -197,14 +198,16 @@ func (st *Stream) settleLastStep(at int64, r *Result) error {
 }
 
 // holdFirstPoint keeps the values of a baseline if a later point may show them to be new.
-func (st *Stream) holdFirstPoint(p Point, all histogram, r *Result) {
+func (st *Stream) holdFirstPoint(p Point, all histogram, sender *cachedSender, r *Result) {
 	h := heldValues{kind: heldForEarlierScrape, since: p.Start, at: p.At, replicaHash: p.Replica, values: &all}
 	mayBeOvertaken := p.Replica != 0 && (r.Baseline == Ambiguous || r.Baseline == UnknownAge && all.totalCount() <= maxOvertakenValues)
+	awaitsFirstReplica := r.Baseline == UnknownAge && sender.mayBeFirstOfOtherReplica(p)
 	switch {
 	case !all.fitsEvidence() || p.Conflicting:
 		r.Awaits = nil
 		return
 	case r.Baseline == Ambiguous && r.Awaits == nil: // the next rise may explain it
+	case awaitsFirstReplica:
 	case p.Classic: // package assembly waits for all shards
 		r.Awaits = nil
 		return
@@ -215,7 +218,7 @@ func (st *Stream) holdFirstPoint(p Point, all histogram, r *Result) {
 	if r.Awaits != nil {
 		h.kind = heldForSibling
 	}
-	h.isRoutine = r.Baseline == UnknownAge
+	h.isRoutine = r.Baseline == UnknownAge && !awaitsFirstReplica
 	r.nextState.evidence.held = h
 }
 
@@ -231,7 +234,7 @@ func (st *Stream) reviewHeldValues(p Point, r *Result) error {
 		if r.Verdict == Ended && p.At > before.at || p.Recheck && p.At == before.at && isSilent {
 			return st.settleLastStep(p.At, r)
 		}
-	case before.kind == heldForEarlierScrape && p.At < before.at: // the series is older than it seemed
+	case before.kind == heldForEarlierScrape && p.Replica == before.replicaHash && p.At < before.at: // the series is older than it seemed
 		e.held = heldValues{}
 	default:
 		return st.recheckFirstPoint(before, p, r)
@@ -246,10 +249,28 @@ func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 	if err != nil {
 		return err
 	}
+
+	e := &r.nextState.evidence
 	first := Point{Start: h.since, At: h.at, Replica: h.replicaHash, CoarseClock: true, Recheck: true}
-	first.Classic = p.Classic && p.Replica == h.replicaHash
+
+	// A replica sends the points of a series in order. So the first one from the sender's first replica shows
+	// whether the sender's first scrape had the series.
+	isFromFirstReplica := p.Replica == sender.firstReplicaHash && p.Replica != h.replicaHash && !p.End && !p.Recheck
+	isFromOtherReplica := sender.mayBeFirstOfOtherReplica(first)
+	hasMissedScrapes := cmp.Or(p.Appeared, p.At)-h.at > int64(scrapeSlack)
+	switch {
+	case !isFromFirstReplica || h.kind != heldForEarlierScrape || e.held.isStep():
+	case !sender.hasExportedBefore(p), isFromOtherReplica && hasMissedScrapes:
+		e.held = heldValues{}
+		return nil
+	case isFromOtherReplica:
+		first.Replica, first.Recheck = p.Replica, false
+		e.held.replicaHash = p.Replica
+	}
+
+	first.Classic = p.Classic && p.Replica == first.Replica
 	reason := r.reason // of p, and not of the first point
-	isNew, _, err := st.hasOnlyNewValues(first, *h.values, sender, r)
+	isNew, cause, err := st.hasOnlyNewValues(first, *h.values, sender, r)
 	r.reason = reason
 	if err != nil {
 		return err
@@ -260,7 +281,6 @@ func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 		r.confirm(confirmation{heldValues: h})
 	}
 
-	e := &r.nextState.evidence
 	if e.held.isStep() { // it has displaced the first point
 		r.Awaits = nil
 		return nil
@@ -271,7 +291,10 @@ func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 		e.held.kind, patience = heldForSibling, Refresh
 		e.held.isRoutine = false
 	}
-	if isNew || p.At-h.at > int64(patience) {
+
+	// The backlog of the first replica may arrive at any time.
+	awaitsFirstReplica := cause == UnknownAge && e.held.kind == heldForEarlierScrape && !e.held.isRoutine && sender.mayBeFirstOfOtherReplica(first)
+	if isNew || p.At-h.at > int64(patience) && !awaitsFirstReplica {
 		e.held, r.Awaits = heldValues{}, nil
 	}
 	return nil

@@ -28,8 +28,8 @@ const (
 
 // Monitor holds the leader's observations of streams that are not worth a log entry: the arrival of
 // idle points, the times of scrapes and restarts, and events that matter only if they recur. Losing
-// them never counts a value twice. It widens gaps, and can lose a warm-up or the gap of a long crash loop.
-// The zero value is ready for use. It is safe for concurrent use.
+// them never counts a value twice. It widens gaps, delays the first points of a second replica, and can
+// lose a warm-up or the gap of a long crash loop. The zero value is ready for use. It is safe for concurrent use.
 type Monitor struct {
 	mu        sync.Mutex
 	arrivals  recentMap[uint64, arrival]   // by arrivalKey, without classic histograms
@@ -193,6 +193,14 @@ func (m *Monitor) ScrapedUntil(source Source, t int64) int64 {
 	defer m.mu.Unlock()
 
 	return m.scrapes.get(source).ScrapedUntil(t)
+}
+
+// WasScraped reports whether a source has a recorded scrape in the whole seconds between two times.
+func (m *Monitor) WasScraped(source Source, from, to int64) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+
+	return m.scrapeSeconds.hasAny(source, from/int64(time.Second), to/int64(time.Second))
 }
 
 // Observe records a committed point, and returns the reason under which to list it. That is

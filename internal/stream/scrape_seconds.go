@@ -6,7 +6,7 @@ type scrapeSeconds struct {
 	words recentMap[uint64, uint64] // by wordKey
 }
 
-// wordKey hashes a source and the word of a second. A collision can only hide a warning.
+// wordKey hashes a source and the word of a second. Collisions of 64 bits are negligible.
 func wordKey(source Source, second int64) uint64 {
 	const multiplier = 0x9e3779b97f4a7c15
 	return (source.Sender*multiplier+source.Replica)*multiplier + uint64(second>>6)

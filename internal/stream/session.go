@@ -108,6 +108,8 @@ type Session struct {
 	// ScrapedUntil, if not nil, returns ScrapeTimes.ScrapedUntil for the scrapes that the leader
 	// knows of. Without it, Result.Since is only earlier.
 	ScrapedUntil func(source Source, t int64) int64
+	// WasScraped, if not nil, is Monitor.WasScraped. Without it, more first points wait for another replica.
+	WasScraped func(source Source, from, to int64) bool
 	// DownSince, if not nil, is Monitor.DownSince. Without it, a large warm-up is left out.
 	DownSince func(source Source, at int64) int64
 	// FirstWaitingScrape, if not nil, returns the time and replica of a source's oldest scrape that waits to create a

@@ -20,6 +20,7 @@ type fakeStore struct {
 	now         time.Time
 
 	hasArrived func(Sibling) bool
+	wasScraped func(Source, int64, int64) bool
 	downSince  func(Source, int64) int64
 	scrapes    map[Source]ScrapeTimes // the leader's memory
 
@@ -62,6 +63,7 @@ func (s *fakeStore) ForgottenMs() int64 { return s.forgottenMs }
 func (s *fakeStore) session() *Session {
 	session := NewSession(s, s.now, nil)
 	session.HasArrived = s.hasArrived
+	session.WasScraped = s.wasScraped
 	session.DownSince = s.downSince
 	session.StoresSeries = s.storesSeries
 	session.ScrapedUntil = func(source Source, t int64) int64 { return s.scrapes[source].ScrapedUntil(t) }
@@ -194,8 +196,8 @@ func TestSession_ClassifiesFirstPointsByTheirTimestamp(t *testing.T) {
 func TestSession_CountsNewSeriesButNotOldValues(t *testing.T) {
 	s := newFakeStore(t)
 	s.send(scrapedIdentity("200"), scrapedBy(1, 0, 100), "unknown_age")
-	s.send(scrapedIdentity("404"), scrapedBy(2, 7, 0, 30), "unheard") // the other replica's first scrape
-	s.send(scrapedIdentity("404"), scrapedBy(1, 0, 0, 30), "unknown_age")
+	s.send(scrapedIdentity("404"), scrapedBy(2, 7, 0, 30), "unknown_age") // the other replica's first scrape
+	s.send(scrapedIdentity("404"), scrapedBy(1, 0, 0, 30), "late")
 	s.send(scrapedIdentity("504"), scrapedBy(1, 15, 0, 0, 50), "50")
 	s.send(scrapedIdentity("503"), scrapedBy(2, 200, 0, 0, 0, 9), "9")
 	s.send(scrapedIdentity("2xx"), scrapedBy(1, 300, 110), "ambiguous") // relabelled

@@ -175,9 +175,7 @@ type Assembler struct {
 	numAddCalls            uint64
 	epoch                  time.Time // origin of all instants
 
-	// These maps hold the histogram whose waiting first point is the oldest; see recordFirstPoint.
-	firstHistogramsBySource map[stream.Source]*histogram
-	firstHistogramsByStream map[stream.Key]*histogram
+	firstHistogramsBySource map[stream.Source]*histogram // see FirstWaitingScrape
 
 	isLogging         bool   // the caller acknowledges no sample before it is in the pending list
 	numBases          uint64 // calls to TakeBase
@@ -302,7 +300,6 @@ func (a *Assembler) createHistogram(s *Series, firstSampleAt int64, stored store
 		a.histogramsByID = make(map[seriesID]*histogram)
 		a.sameNameHistogramsByID = make(map[targetAndMetricName]*sameNameHistograms)
 		a.newestScrapeAtByTarget = make(map[targetID]int64)
-		a.firstHistogramsByStream = make(map[stream.Key]*histogram)
 		a.firstHistogramsBySource = make(map[stream.Source]*histogram)
 	}
 
@@ -379,7 +376,7 @@ func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTime
 	isInBatch = len(h.readyScrapes) > 0 && h.numScrapesBeingCommitted == 0 && !b.IsFull() && !a.mustWaitForOlderHistogram(h, now)
 	if isInBatch {
 		b.numPoints += len(h.readyScrapes)
-		if !h.hasCheckpoint {
+		if !h.hasCheckpoint || !h.hasCommitted {
 			b.addLastSampleTimes(h.sameNameHistograms)
 		}
 		h.numScrapesBeingCommitted, b.histograms = len(h.readyScrapes), append(b.histograms, h)
@@ -397,7 +394,9 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 	defer a.mu.Unlock()
 	for _, h := range b.histograms {
 		if !retry {
-			a.recordCheckpoint(h, h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline)
+			h.hasCommitted = true
+			h.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline
+			h.sameNameHistograms.hasCheckpoint = true
 			h.dropOldestScrapes(&h.readyScrapes, h.numScrapesBeingCommitted)
 			a.markIfTrimmed(h)
 		}

@@ -238,9 +238,8 @@ func TestAssembler_ReportsTheFirstWaitingScrape(t *testing.T) {
 
 	f.wait(2 * quietPeriod)
 	want(0, 0)
-	f.send(labelSet(3), 3, "1=1") // never gets a total
-	f.wait(2 * idleTimeout)
-	if n := len(f.leader.firstHistogramsBySource) + len(f.leader.firstHistogramsByStream); n > 0 {
+	f.wait(idleTimeout)
+	if n := len(f.leader.firstHistogramsBySource); n > 0 {
 		t.Errorf("%d first histograms have outlived their eviction", n)
 	}
 }

@@ -85,7 +85,9 @@ type histogram struct {
 	// hasCheckpoint is true if the histogram's stream has a checkpoint. A provisional baseline,
 	// committed while the first scrape was still arriving, does not qualify.
 	hasCheckpoint bool
-	isGauge       bool
+	// hasCommitted is true after the first commit, which may decide about the first point of another replica.
+	hasCommitted bool
+	isGauge      bool
 	// expectsCount is true if the expected series with the edge +Inf is _count, because no sample of
 	// that bucket has arrived.
 	expectsCount bool

@@ -70,7 +70,12 @@ func (a *Assembler) addToSameNameSet(h *histogram, stored storedStream) {
 }
 
 func (a *Assembler) removeFromSameNameSet(h *histogram) {
-	a.forgetFirstPoint(h)
+	for _, source := range h.sources() {
+		if a.firstHistogramsBySource[source] == h {
+			delete(a.firstHistogramsBySource, source)
+		}
+	}
+
 	delete(h.sameNameHistograms.histograms, h)
 	if len(h.sameNameHistograms.histograms) == 0 {
 		delete(a.sameNameHistogramsByID, h.targetAndMetricName())
@@ -130,15 +135,11 @@ func (h *histogram) sources() [2]stream.Source {
 	return [...]stream.Source{{Sender: h.Stream.Sender.ID, Replica: h.Replica}, {Sender: h.Stream.Sender.ID}}
 }
 
-// recordFirstPoint updates firstHistogramsBySource and firstHistogramsByStream after h has changed.
+// recordFirstPoint updates firstHistogramsBySource after h has changed.
 func (a *Assembler) recordFirstPoint(h *histogram) {
 	at := a.firstPointTime(h)
 	if at == 0 {
 		return
-	}
-
-	if !a.hasOlderReplica(h) {
-		a.firstHistogramsByStream[h.Stream.Key] = h
 	}
 
 	for _, source := range h.sources() {
@@ -152,57 +153,20 @@ func (a *Assembler) recordFirstPoint(h *histogram) {
 	}
 }
 
-// hasOlderReplica reports whether another replica has an older first point for the stream of h.
-func (a *Assembler) hasOlderReplica(h *histogram) bool {
-	first := a.firstHistogramsByStream[h.Stream.Key]
-	if first == nil {
-		return false
-	}
-
-	at := a.firstPointTime(first)
-	return at != 0 && at < a.firstPointTime(h)
-}
-
-// forgetFirstPoint is called when h has a checkpoint, or leaves its target.
-func (a *Assembler) forgetFirstPoint(h *histogram) {
-	if a.firstHistogramsByStream[h.Stream.Key] == h {
-		delete(a.firstHistogramsByStream, h.Stream.Key)
-	}
-	for _, source := range h.sources() {
-		if a.firstHistogramsBySource[source] == h {
-			delete(a.firstHistogramsBySource, source)
-		}
-	}
-}
-
-// recordCheckpoint is called after a commit of h.
-func (a *Assembler) recordCheckpoint(h *histogram, isProvisional bool) {
-	h.sameNameHistograms.hasCheckpoint = true
-	if !h.hasCheckpoint && !isProvisional {
-		h.hasCheckpoint = true
-		a.forgetFirstPoint(h)
-	}
-}
-
 // recordScrape is called for the first sample of each scrape of h.
 func (a *Assembler) recordScrape(h *histogram, at int64) {
 	a.newestScrapeAtByTarget[h.targetID()] = max(at, a.newestScrapeAtByTarget[h.targetID()])
 }
 
-// mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram to get
-// its checkpoint.
+// mustWaitForOlderHistogram reports whether the commit of h must wait for an older histogram of its
+// metric name. Package stream can recognise h as a new label set only after such a histogram has a
+// checkpoint.
 func (a *Assembler) mustWaitForOlderHistogram(h *histogram, now instant) bool {
-	if h.hasCheckpoint || a.isSealed || h.hasOverdueScrape() || now-h.readyScrapes[0].firstArrivalAt >= partialScrapeTimeout {
+	g := h.sameNameHistograms
+	if g.hasCheckpoint || a.isSealed || h.hasOverdueScrape() || now-h.readyScrapes[0].firstArrivalAt >= partialScrapeTimeout {
 		return false
 	}
-
-	// Package stream can recognise h as a new label set only by an older one of its metric name.
-	if g := h.sameNameHistograms; !g.hasCheckpoint && h.firstSampleAt > g.firstSampleAt {
-		return true
-	}
-
-	// A baseline from h would make the older replica's points late. A provisional baseline must not wait.
-	return a.isLogging && a.hasOlderReplica(h)
+	return h.firstSampleAt > g.firstSampleAt
 }
 
 // stallTimeByTarget maps each target to the time of its oldest scrape that lacks expected samples.

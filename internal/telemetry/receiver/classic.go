@@ -55,6 +55,7 @@ func (rc *Receiver) commitRemoteWrite(ctx context.Context, token string, points 
 		return err
 	}
 
+	rc.recordWaitingScrapes(input.Samples)
 	b := session.Add(input, stored, time.Now())
 	err = rc.commitAssembledHistograms(ctx, session, token, points, b, report)
 	switch {

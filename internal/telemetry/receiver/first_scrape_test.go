@@ -122,8 +122,8 @@ func TestFirstScrape_ConfirmsAHeldNativeHistogram(t *testing.T) {
 	})
 }
 
-// The replica x owns the target, but y finishes its backlog first. The first 2 minutes of y are superseded, so a
-// baseline from y would lose them.
+// The replica x owns the target, but y finishes its backlog first. Its first 2 minutes must count, because the points
+// of x are then late.
 func TestFirstScrape_PrecedesTheBacklogOfAnotherReplica(t *testing.T) {
 	for _, changesLeader := range []bool{false, true} {
 		runRestartingServer(t, func(t *testing.T, s *restartingServer) {
@@ -167,4 +167,40 @@ func TestFirstScrape_OutlastsAStaleCount(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The replica x has sent only the target's first scrape. The waiting first scrape of y proves that nat is new.
+func TestFirstScrape_OfAnotherReplicaProvesANewSeries(t *testing.T) {
+	for _, changesLeader := range []bool{false, true} {
+		runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+			at := time.Now().Add(-time.Hour)
+			s.send(classicParts("b", at, "1=1 +Inf=1", "__replica__", "x"))
+			s.send(classicParts("b", at.Add(7*time.Second), "1=1 +Inf=1", "__replica__", "y"))
+			if changesLeader {
+				s.restart()
+			}
+
+			for k := uint64(1); k <= 5; k++ {
+				s.send(nativeSeries(at.Add(time.Duration(7+60*k)*time.Second), 20*k, "__replica__", "y"))
+			}
+			s.wantCount("nat", window.Span{}, 100)
+		})
+	}
+}
+
+// A label set appears between the first scrapes of x and y, beside an idle one. The second scrape of x proves it new.
+func TestFirstScrape_OfAnotherReplicaHoldsANewLabelSet(t *testing.T) {
+	runRestartingServer(t, func(t *testing.T, s *restartingServer) {
+		scrape := func(replica string, codes ...string) {
+			for i, code := range codes {
+				s.send(classicParts("b", time.Now(), fmt.Sprintf("1=%d +Inf=%[1]d", 1+4*i), "__replica__", replica, "code", code))
+			}
+			time.Sleep(15 * time.Second)
+		}
+
+		scrape("x", "200")
+		scrape("y", "200", "500")
+		scrape("x", "200", "500")
+		s.wantCount(`lat{code="500"}`, window.Span{}, 5)
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
+	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/pending"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
@@ -103,6 +104,14 @@ func (rc *Receiver) restoreSession(ctx context.Context, s *assemblySession) erro
 		if err := list.Apply(r.Data); err != nil {
 			rc.Errors.Log.Error("pending samples of classic histograms lost; the next scrapes bring their values", "error", err)
 			break
+		}
+	}
+
+	for _, h := range list.Histograms() {
+		for _, sc := range h.Scrapes {
+			if _, isScraped := sc.Total(); isScraped {
+				rc.monitor.RecordScrapes(stream.Source{Sender: h.Stream.Sender.ID, Replica: h.Replica}, sc.At, sc.At)
+			}
 		}
 	}
 	return s.Restore(&list, streamStore{ctx, rc.Node.Store()}, time.Now())

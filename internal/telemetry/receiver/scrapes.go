@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -31,6 +32,20 @@ func (rc *Receiver) recordArrivals(points []intake.Point) {
 			rc.monitor.RecordScrapes(sourceOf(p), p.At, p.At)
 		}
 		previous = p
+	}
+}
+
+// recordWaitingScrapes tells the monitor of the scrapes of classic histograms, whose points may follow much later.
+func (rc *Receiver) recordWaitingScrapes(samples []assembly.Sample) {
+	var previous stream.Source
+	var previousAt int64
+	for i := range samples {
+		s := &samples[i]
+		source := stream.Source{Sender: s.Series.Stream.Sender.ID, Replica: s.Series.Replica}
+		if s.Part == assembly.Bucket && !s.Stale && (s.At != previousAt || source != previous) {
+			rc.monitor.RecordScrapes(source, s.At, s.At)
+			previous, previousAt = source, s.At
+		}
 	}
 }
 
