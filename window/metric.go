@@ -68,14 +68,21 @@ const typicalLabelCount = 16
 // isCanonicalMetricText reports whether s is already canonical: its labels are sorted, and it has
 // no blanks or escapes. The other arguments are the result of parsing s.
 func isCanonicalMetricText(s, name string, labels []Label) bool {
-	size := len(name) + len("}")
-	for i, l := range labels {
-		if i > 0 && labels[i-1].Name >= l.Name {
+	for i := 1; i < len(labels); i++ {
+		if labels[i-1].Name >= labels[i].Name {
 			return false
 		}
+	}
+	return unescapedMetricLength(name, labels) == len(s)
+}
+
+// unescapedMetricLength returns the length of the canonical text of a metric with labels, if no value needs escapes.
+func unescapedMetricLength(name string, labels []Label) int {
+	size := len(name) + len("}")
+	for _, l := range labels {
 		size += len(l.Name) + len(l.Value) + len(`,=""`)
 	}
-	return size == len(s)
+	return size
 }
 
 // NewMetric builds a metric from a name and labels whose values may be any text. Unprintable
@@ -263,6 +270,7 @@ func canonicalMetric(name string, labels []Label) (Metric, error) {
 	}
 	slices.SortFunc(labels, func(a, b Label) int { return strings.Compare(a.Name, b.Name) })
 	var b strings.Builder
+	b.Grow(unescapedMetricLength(name, labels))
 	b.WriteString(name)
 	for i, l := range labels {
 		if i == 0 {
