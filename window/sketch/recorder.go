@@ -29,8 +29,8 @@ type Recorder struct {
 }
 
 const (
-	// minPageValues is the number of values for which a page is allocated. They take as much memory in the list. With
-	// a smaller number, widely spread values take more memory and miss the processor's caches more often.
+	// minPageValues is the number of values in one range that starts the move to pages. They take as much memory in the
+	// list. With a smaller number, widely spread values take more memory and miss the processor's caches more often.
 	minPageValues = 256
 
 	// minKeptPageValues is the number of values for which Drain keeps a page. A larger number frees memory sooner
@@ -70,7 +70,12 @@ func (r *Recorder) AddInt(v int64) {
 	}
 
 	r.count++
-	r.minInt, r.maxInt = min(r.minInt, v), max(r.maxInt, v)
+	if v < r.minInt {
+		r.minInt = v
+	}
+	if v > r.maxInt {
+		r.maxInt = v
+	}
 	var carry uint64
 	r.sum.low, carry = bits.Add64(r.sum.low, uint64(v), 0)
 	r.sum.high += uint64(sign) + carry
@@ -199,10 +204,10 @@ func (r *Recorder) makeRoomInList() {
 		}
 	}
 	if len(r.list) >= minPageValues {
-		r.moveFullRangesToPages()
+		r.moveBusyRangesToPages()
 	}
 
-	// Powers of two let every growing list pass the check above.
+	// With powers of two, every growing list reaches the capacity at which repeats are combined.
 	capacity := max(minListLen, 1<<bits.Len(uint(max(2*len(r.list), 1)-1)))
 	if capacity != cap(r.list) {
 		r.list = append(make(binList, 0, capacity), r.list...)
@@ -225,8 +230,9 @@ func (r *Recorder) combineRepeatedBins() {
 	}
 }
 
-// moveFullRangesToPages moves the values of each range that has minPageValues of them from the list to a page.
-func (r *Recorder) moveFullRangesToPages() {
+// moveBusyRangesToPages does nothing until a range has minPageValues values in the list. It then moves each range that
+// would keep its page, because a recorder that often alternates between list and pages mispredicts its branches.
+func (r *Recorder) moveBusyRangesToPages() {
 	// Ranges that are a factor of 2^128 apart share a total. That merely gives them their pages early.
 	var totals [256]uint32
 	for _, b := range r.list {
@@ -238,7 +244,7 @@ func (r *Recorder) moveFullRangesToPages() {
 
 	kept := r.list[:0]
 	for _, b := range r.list {
-		if totals[uint8(b.page())] < minPageValues {
+		if totals[uint8(b.page())] < minKeptPageValues {
 			kept = append(kept, b)
 		} else {
 			r.ensurePage(b.page()).add(b.slot(), b.count())
