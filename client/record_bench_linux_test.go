@@ -210,25 +210,29 @@ func BenchmarkRecordingCalls(b *testing.B) {
 	})
 }
 
-// BenchmarkRecorders records ten values on each of many recorders, and ends the bucket.
+// BenchmarkRecorders records ten values on each of many recorders, and ends the bucket. The recorders are either kept,
+// or new in each bucket.
 func BenchmarkRecorders(b *testing.B) {
 	vs := lognormal(10, 1)
 	for _, count := range []int{100, 10_000} {
-		b.Run(fmt.Sprint("recorders=", count), func(b *testing.B) {
-			c := newDiscardingClient(b, 0)
-			var recorders []*Recorder
-			for _, id := range longNodeIDs(count) {
-				recorders = append(recorders, c.Recorder(id, RecorderOptions{}))
-			}
+		for _, areKept := range []bool{true, false} {
+			b.Run(fmt.Sprintf("recorders=%d/kept=%v", count, areKept), func(b *testing.B) {
+				c := newDiscardingClient(b, 0)
+				ids := longNodeIDs(count)
+				recorders := make([]*Recorder, count)
 
-			report := measureProcessCPU(b, "recorder")
-			for b.Loop() {
-				for _, r := range recorders {
-					r.AddInts("m", vs)
+				report := measureProcessCPU(b, "recorder")
+				for b.Loop() {
+					for i, id := range ids {
+						if recorders[i] == nil || !areKept {
+							recorders[i] = c.Recorder(id, RecorderOptions{})
+						}
+						recorders[i].AddInts("m", vs)
+					}
+					endBucket(b, c)
 				}
-				endBucket(b, c)
-			}
-			report(b.N * count)
-		})
+				report(b.N * count)
+			})
+		}
 	}
 }
