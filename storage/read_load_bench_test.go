@@ -2,10 +2,15 @@ package storage
 
 import (
 	"fmt"
+	"io"
+	"math"
+	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // BenchmarkLoadHistory measures a member's CPU time per row of a loaded file, from the log entry to
@@ -26,7 +31,7 @@ func BenchmarkLoadHistory(b *testing.B) {
 				var cpu time.Duration
 				n := 0
 				for b.Loop() {
-					db := loadDB(b, now)
+					db := loadDB(b, now, window.StandardTiers(), 0)
 					for first := 0; first < rows; first += perBatch {
 						index, _ := db.Applied()
 						x := Batch{Producer: producerID(1), Seq: index, SeenMs: now * 1000, Hash: 1}
@@ -57,6 +62,48 @@ func BenchmarkLoadHistory(b *testing.B) {
 	}
 }
 
+// BenchmarkLoadSparseHistory is like BenchmarkLoadHistory, but includes building the total of 11 label sets. The rows
+// are in random order over 400 days, all tiers are kept, and the values are heavy-tailed and of both signs. The
+// load ends before the first flush.
+func BenchmarkLoadSparseHistory(b *testing.B) {
+	const now = 1000 * int64(window.Day)
+	for _, rows := range []int{3000, 300_000} {
+		b.Run(fmt.Sprint(rows), func(b *testing.B) {
+			random := rand.New(rand.NewPCG(1, 2))
+			deltas := make([]Delta, rows)
+			for i := range deltas {
+				node := int(float64(rows*7/3000) * math.Pow(random.Float64(), 2))
+				s := sketch.New(testPrecision)
+				s.AddInt(int64(math.Copysign(100/math.Pow(1-random.Float64(), 1.4), random.Float64()-0.1)))
+				start := window.TenSeconds.Floor(now - 60 - random.Int64N(400*int64(window.Day)))
+				deltas[i] = deltaOf(fmt.Sprintf(`m{site="s%d"}`, node%11), fmt.Sprint("pump at the northern inlet ", node), start, s)
+			}
+
+			var cpu time.Duration
+			var size int64
+			for b.Loop() {
+				db := loadDB(b, now, window.ForeverTiers(), latestClusterFormat)
+				began := cpuTime()
+				for part := range slices.Chunk(deltas, 20_000) {
+					index, _ := db.Applied()
+					mustApply(b, db, batches(index+1, now*1000, Batch{Producer: producerID(1), Seq: index, SeenMs: now * 1000, Hash: 1, Deltas: part}))
+				}
+				mustFlush(b, db)
+				mustBuild(b, db)
+				cpu += cpuTime() - began
+
+				var err error
+				if size, err = writeSnapshot(db, io.Discard); err != nil {
+					b.Fatal(err)
+				}
+				_ = db.Kill()
+			}
+			b.ReportMetric(float64(cpu.Microseconds())/float64(b.N*rows), "cpu-us/row")
+			b.ReportMetric(float64(size)/float64(rows), "file-B/row")
+		})
+	}
+}
+
 // benchValues returns sketches of one value each.
 func benchValues(b *testing.B) (sketches [][]byte) {
 	b.Helper()
@@ -66,14 +113,13 @@ func benchValues(b *testing.B) (sketches [][]byte) {
 	return sketches
 }
 
-// loadDB returns an empty DB with the standard tiers, whose rollups are complete up to the given
-// time.
-func loadDB(b *testing.B, now int64) *DB {
+// loadDB returns an empty DB whose rollups are complete up to the given time.
+func loadDB(b testing.TB, now int64, tiers window.Tiers, format ClusterFormat) *DB {
 	b.Helper()
 	db := mustOpen(b, b.TempDir()+"/state.db", manualFlush(b))
 	mustApply(b, db, &Entry{
 		Index: 1, Term: 1, ClockMs: now * 1000, Kind: KindInit,
-		Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: window.StandardTiers()},
+		Cluster: &Cluster{ID: "test", Precision: testPrecision, Tiers: tiers, Format: format},
 	})
 	mustFlush(b, db)
 	return db

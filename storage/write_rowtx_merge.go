@@ -2,10 +2,12 @@ package storage
 
 import (
 	"cmp"
+	"iter"
 	"maps"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // writeRows merges head buckets into the stored rows, tier by tier. Within a tier it writes fleet
@@ -23,11 +25,12 @@ func (tx *rowTx) writeRows(metrics map[uint32]bucketList, expiry *state, beforeW
 		if err != nil {
 			return err
 		}
-		for i := range parts {
-			if parts[i].firstNodeNotRolledUp > 0 {
+		width := tx.tiers[tier].Width
+		for p := range inKeyOrder(parts, rows.ChunkBuckets*width) {
+			if p.firstNodeNotRolledUp > 0 {
 				continue
 			}
-			if err := tx.writeFleetRow(&parts[i]); err != nil {
+			if err := tx.writeFleetRow(p); err != nil {
 				return err
 			}
 		}
@@ -36,12 +39,8 @@ func (tx *rowTx) writeRows(metrics map[uint32]bucketList, expiry *state, beforeW
 				return err
 			}
 		}
-		slices.SortFunc(parts, func(a, b bucketWrite) int {
-			return cmp.Or(cmp.Compare(a.start, b.start), cmp.Compare(a.metric.number, b.metric.number))
-		})
 		from := expiry.rowDropCutoff(tier, nodeRows)
-		for i := range parts {
-			p := &parts[i]
+		for p := range inKeyOrder(parts, width) {
 			p.concatenatePendingDeltas()
 			if p.pendingBuckets[0].start < from || !p.metric.hasNodeRows() {
 				continue
@@ -56,6 +55,34 @@ func (tx *rowTx) writeRows(metrics map[uint32]bucketList, expiry *state, beforeW
 		pending = slices.DeleteFunc(pending, func(c pendingBucket) bool { return c.metric == nil })
 	}
 	return nil
+}
+
+// inKeyOrder yields writes that are sorted by metric and start, in the order of a table whose keys begin with
+// the start of a period. In any other order, a long history would not fit into the table's cache, and each metric
+// would encode the blocks again. bbolt would also shift all later keys of the transaction for each new block.
+func inKeyOrder(parts []bucketWrite, period window.Width) iter.Seq[*bucketWrite] {
+	type position struct {
+		periodStart int64
+		index       int
+	}
+	order := make([]position, len(parts))
+	for i := range parts {
+		order[i] = position{period.Floor(parts[i].start), i}
+	}
+	slices.SortFunc(order, func(a, b position) int {
+		if a.periodStart != b.periodStart {
+			return cmp.Compare(a.periodStart, b.periodStart)
+		}
+		return a.index - b.index
+	})
+
+	return func(yield func(*bucketWrite) bool) {
+		for _, p := range order {
+			if !yield(&parts[p.index]) {
+				return
+			}
+		}
+	}
 }
 
 // pendingBucket holds the unwritten data of one metric and bucket during a flush. The flush writes
@@ -88,7 +115,11 @@ func (tx *rowTx) collectPendingBuckets(metrics map[uint32]bucketList) []pendingB
 			for _, d := range b.deltas {
 				all = append(all, *d) // a copy, because the flush replaces its sketch
 			}
-			pending = append(pending, pendingBucket{metric: m, start: start, deltas: all[first:], headBucket: b})
+			c := pendingBucket{metric: m, start: start, deltas: all[first:], headBucket: b}
+			if len(c.deltas) == 1 {
+				c.fleetSketch = c.deltas[0].sketch
+			}
+			pending = append(pending, c)
 			if m.hasNodeRows() {
 				sortByNode(all[first:])
 			}
@@ -277,13 +308,11 @@ func (tx *rowTx) mergeIntoFleetSketch(p *bucketWrite, stored []byte) error {
 }
 
 func (tx *rowTx) fleetSketchOf(c *pendingBucket) ([]byte, error) {
-	b := c.headBucket
-	switch {
-	case c.fleetSketch != nil:
+	if c.fleetSketch != nil {
 		return c.fleetSketch, nil
-	case len(b.deltas) == 1:
-		return b.deltas[0].sketch, nil
 	}
+
+	b := c.headBucket
 	c.metric.mergeCacheMu.Lock()
 	defer c.metric.mergeCacheMu.Unlock()
 	merged, err := b.mergeAndCacheDeltas(b.deltas, 0, tx.acc, tx.cluster.Precision, &tx.yielder)
