@@ -127,20 +127,23 @@ func (b *totalsBuilder) rebuildNewestStaleSpan() error {
 		// Allow more rows if there are many source metrics. Otherwise the transaction would spend
 		// most of its time seeking to each metric.
 		limit := b.rowsPerTx + 8*sources
-
-		// Counting reads every row, which is needless if even full buckets are far below the limit.
-		size := maxFleetRows(sources+len(totals), runs, limit)
-		if size >= limit/2 || b.currentTotalSet.hasNodeRows {
-			if size, err = b.countRows(totals, runs, limit); err != nil {
-				return err
-			}
+		maxRows := math.MaxInt
+		if length > base {
+			maxRows = limit
 		}
-		if size > limit && length > base {
+
+		// Read everything first: a read between two writes would make the table encode the changed block again.
+		rebuilds, size, err := b.readRebuilds(totals, runs, maxRows)
+		if errors.Is(err, errTooManyRows) {
 			continue
 		}
+		if err != nil {
+			return err
+		}
+		b.rowsRead += size
 
-		for tier, run := range runs {
-			if err := b.rebuildTotalsInBuckets(totals, tier, run); err != nil {
+		for i := range rebuilds {
+			if err := b.replaceRows(&rebuilds[i]); err != nil {
 				return err
 			}
 		}
@@ -277,59 +280,9 @@ func (b *totalsBuilder) bucketsStartingIn(span window.Span, oldest int64) []wind
 	return runs
 }
 
-// eachRow calls fn for the fleet rows of a metric or total in a run of buckets.
-func (b *totalsBuilder) eachRow(t *metricSnapshot, run window.Run, fn func(bucketRows) error) error {
-	if run.Span.Empty() {
-		return nil
-	}
-	return b.view.eachBucketOf(t, []window.Run{run}, fn)
-}
-
 // snapshot wraps the total so that the query code can read it.
 func (t unbuiltTotal) snapshot() *metricSnapshot {
 	return &metricSnapshot{metric: &t.metric, row: *t.row}
-}
-
-// maxFleetRows returns how many fleet rows some metrics can have in the given buckets, but at most limit.
-func maxFleetRows(metrics int, runs []window.Run, limit int) int {
-	var buckets int64
-	for _, run := range runs {
-		buckets += max(0, run.Buckets())
-	}
-	return int(min(int64(metrics)*min(buckets, int64(limit)), int64(limit)))
-}
-
-// countRows returns how many rows must be read or deleted to rebuild the totals in the given
-// buckets. It stops counting once the number exceeds limit.
-func (b *totalsBuilder) countRows(totals []unbuiltTotal, runs []window.Run, limit int) (n int, err error) {
-	count := func(src bucketRows) (err error) {
-		n++
-		if b.currentTotalSet.hasNodeRows {
-			b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src)
-			n += len(b.nodeNumberBuf)
-		}
-		if err == nil && n > limit {
-			return errFound
-		}
-		return err
-	}
-	for _, t := range totals {
-		for _, src := range append(slices.Clip(t.sources), newSource(t.snapshot(), "")) {
-			snapshot, err := b.view.load(src)
-			if err != nil {
-				return 0, err
-			}
-
-			for _, run := range runs {
-				if err := b.eachRow(snapshot, run, count); errors.Is(err, errFound) {
-					return n, nil
-				} else if err != nil {
-					return 0, err
-				}
-			}
-		}
-	}
-	return n, nil
 }
 
 // appendFleetRowNodes appends the nodes of the fleet row in src to dst.
@@ -348,57 +301,78 @@ type totalSourceRows struct {
 	nodeRows      []delta  // empty if the total has only fleet rows
 }
 
-// rebuildTotalsInBuckets replaces the rows of totals in consecutive buckets of one tier.
-func (b *totalsBuilder) rebuildTotalsInBuckets(totals []unbuiltTotal, tier int, run window.Run) (err error) {
-	if run.Span.Empty() {
+// totalRebuild holds the rows that replace those of a total, in consecutive buckets of one tier.
+type totalRebuild struct {
+	total     *metric
+	tier      int
+	nodesFrom int64 // the total has node rows in the buckets that start at or after this time
+
+	oldStarts []int64
+	oldNodes  [][]uint32 // for each of oldStarts, the nodes with a node row
+	buckets   map[int64]*totalSourceRows
+}
+
+var errTooManyRows = errors.New("too many rows for one transaction")
+
+// readRebuilds reads the rows of the totals and their sources in the given buckets, and returns their number. It
+// fails with errTooManyRows once that exceeds limit.
+func (b *totalsBuilder) readRebuilds(totals []unbuiltTotal, runs []window.Run, limit int) (rebuilds []totalRebuild, size int, _ error) {
+	count := func(rows int) error {
+		if size += rows; size > limit {
+			return errTooManyRows
+		}
 		return nil
 	}
-	nodesFrom := window.MaxTime
-	if b.currentTotalSet.hasNodeRows {
-		nodesFrom = b.fileState.rowDropCutoffs(nodeRows)[tier]
-	}
-	// Read everything first: a read between two writes would make the table encode the changed block again.
-	sources := make([]map[int64]*totalSourceRows, len(totals))
-	for i, t := range totals {
-		if sources[i], err = b.readSourceRows(t, run, nodesFrom); err != nil {
-			return err
+
+	for tier, run := range runs {
+		if run.Span.Empty() {
+			continue
 		}
-	}
-	for i, t := range totals {
-		if err := b.deleteRows(t, tier, run, nodesFrom); err != nil {
-			return err
+		nodesFrom := window.MaxTime
+		if b.currentTotalSet.hasNodeRows {
+			nodesFrom = b.fileState.rowDropCutoff(tier, nodeRows)
 		}
-		for _, start := range slices.Sorted(maps.Keys(sources[i])) {
-			if err := b.writeBucket(&t.metric, tier, start, sources[i][start]); err != nil {
-				return err
+
+		for _, t := range totals {
+			r := totalRebuild{total: &t.metric, tier: tier, nodesFrom: nodesFrom}
+			if err := b.readSourceRows(&r, t.sources, run, count); err != nil {
+				return nil, 0, err
+			}
+			if err := b.readOldRows(&r, t.snapshot(), run, count); err != nil {
+				return nil, 0, err
+			}
+			if len(r.buckets)+len(r.oldStarts) > 0 {
+				rebuilds = append(rebuilds, r)
 			}
 		}
 	}
-	return nil
+	return rebuilds, size, nil
 }
 
-// readSourceRows reads the rows of the metrics that a total includes, in consecutive buckets of one
-// tier. It reads node rows only for buckets that start at or after nodesFrom.
-func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom int64) (map[int64]*totalSourceRows, error) {
-	buckets := make(map[int64]*totalSourceRows)
+// readSourceRows reads the rows of the metrics that a total includes. It passes their number to count as it goes.
+func (b *totalsBuilder) readSourceRows(r *totalRebuild, sources []source, run window.Run, count func(rows int) error) error {
+	r.buckets = make(map[int64]*totalSourceRows)
 	var m *metricSnapshot // of the source being read
 	add := func(src bucketRows) (err error) {
 		if finestTierAfterDeletes(m.row.LowResolutionSpans, src.Start) > src.tier {
-			return nil // a delete has made this tier's fleet rows unusable at this time
+			return count(1) // a delete has made this tier's fleet rows unusable at this time
 		}
-		into := buckets[src.Start]
+		into := r.buckets[src.Start]
 		if into == nil {
 			into = new(totalSourceRows)
-			buckets[src.Start] = into
+			r.buckets[src.Start] = into
 		}
 		first := len(into.nodes)
 		if into.nodes, err = b.appendFleetRowNodes(into.nodes, src); err != nil {
 			return err
 		}
 		into.fleetSketches = append(into.fleetSketches, src.fleetRow.Sketch)
-		b.rowsRead++
-		if src.Start < nodesFrom {
-			return nil
+		if src.Start < r.nodesFrom {
+			return count(1)
+		}
+
+		if err := count(1 + len(into.nodes) - first); err != nil {
+			return err
 		}
 		for _, node := range into.nodes[first:] {
 			value, err := b.nodeRow(src.tier, m.metric, node, src.Start)
@@ -406,45 +380,55 @@ func (b *totalsBuilder) readSourceRows(t unbuiltTotal, run window.Run, nodesFrom
 				return err
 			}
 			into.nodeRows = append(into.nodeRows, delta{sketch: value, nodeNumber: node})
-			b.rowsRead++
 		}
 		return nil
 	}
-	for _, src := range t.sources {
+
+	for _, src := range sources {
 		var err error
 		if m, err = b.view.load(src); err == nil {
-			err = b.eachRow(m, run, add)
+			err = b.view.eachBucketOf(m, []window.Run{run}, add)
 		}
 		if err != nil {
-			return nil, err
-		}
-	}
-	return buckets, nil
-}
-
-// deleteRows deletes a total's rows in consecutive buckets of one tier. It deletes node rows only
-// for buckets that start at or after nodesFrom.
-func (b *totalsBuilder) deleteRows(t unbuiltTotal, tier int, run window.Run, nodesFrom int64) (err error) {
-	var old []bucketRows
-	if err := b.eachRow(t.snapshot(), run, func(src bucketRows) error { old = append(old, src); return nil }); err != nil {
-		return err
-	}
-	for _, src := range old {
-		b.rowsRead++
-		if src.Start >= nodesFrom {
-			if b.nodeNumberBuf, err = b.appendFleetRowNodes(b.nodeNumberBuf[:0], src); err != nil {
-				return err
-			}
-			for _, node := range b.nodeNumberBuf {
-				b.nodeRows(tier).Delete(rows.Key{Start: src.Start, Metric: t.number, Node: node})
-			}
-			b.rowsRead += len(b.nodeNumberBuf)
-		}
-		if err := b.deleteFleetRow(tier, &t.metric, src.Start); err != nil {
 			return err
 		}
 	}
-	return b.writer.Err
+	return nil
+}
+
+// readOldRows lists the stored rows of a total. It passes their number to count as it goes.
+func (b *totalsBuilder) readOldRows(r *totalRebuild, total *metricSnapshot, run window.Run, count func(rows int) error) error {
+	return b.view.eachBucketOf(total, []window.Run{run}, func(old bucketRows) (err error) {
+		var nodes []uint32
+		if old.Start >= r.nodesFrom {
+			if nodes, err = b.appendFleetRowNodes(nil, old); err != nil {
+				return err
+			}
+		}
+
+		r.oldStarts = append(r.oldStarts, old.Start)
+		r.oldNodes = append(r.oldNodes, nodes)
+		return count(1 + len(nodes))
+	})
+}
+
+// replaceRows deletes the old rows of a total, and writes the merges of its sources.
+func (b *totalsBuilder) replaceRows(r *totalRebuild) error {
+	for i, start := range r.oldStarts {
+		for _, node := range r.oldNodes[i] {
+			b.nodeRows(r.tier).Delete(rows.Key{Start: start, Metric: r.total.number, Node: node})
+		}
+		if err := b.deleteFleetRow(r.tier, r.total, start); err != nil {
+			return err
+		}
+	}
+
+	for _, start := range slices.Sorted(maps.Keys(r.buckets)) {
+		if err := b.writeBucket(r.total, r.tier, start, r.buckets[start]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // writeBucket writes the rows of a total in a bucket that has none.
@@ -456,12 +440,12 @@ func (b *totalsBuilder) writeBucket(m *metric, tier int, start int64, from *tota
 		for b.sketchesToMerge = b.sketchesToMerge[:0]; len(rest) > 0 && rest[0].nodeNumber == node; rest = rest[1:] {
 			b.sketchesToMerge = append(b.sketchesToMerge, rest[0].sketch)
 		}
-		if err := b.mergeSketches(&b.mergedSketch, b.sketchesToMerge...); err != nil {
+		if err := b.mergeForRollup(&b.mergedSketch, b.sketchesToMerge); err != nil {
 			return b.rowError(tier, m, node, start, err)
 		}
 		b.nodeRows(tier).Put(rows.Key{Start: start, Metric: m.number, Node: node}, b.mergedSketch)
 	}
-	if err := b.mergeSketches(&b.fleetSketch, from.fleetSketches...); err != nil {
+	if err := b.mergeForRollup(&b.fleetSketch, from.fleetSketches); err != nil {
 		return b.rowError(tier, m, fleetRowNodeNumber, start, err)
 	}
 	b.nodeSet.Reset()

@@ -1,33 +1,37 @@
 package storage
 
 import (
+	"fmt"
 	"testing"
-
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A bound that is too low lets a transaction of the builder grow unchecked. One that is too high reads rows twice.
-func TestMaxFleetRows_CountsEachMetricInEachBucket(t *testing.T) {
-	f := func(metrics, limit, want int, runs ...window.Run) {
-		t.Helper()
-		if got := maxFleetRows(metrics, runs, limit); got != want {
-			t.Errorf("maxFleetRows(%d, %v, %d) = %d, want %d", metrics, runs, limit, got, want)
+func TestTotalsBuilder_BoundsTheRowsOfATransaction(t *testing.T) {
+	const metrics, buckets, rowsPerTx = minMetricsForLabelIndex, 400, 100
+	db := newFleetDB(t, manualFlush(t), latestClusterFormat, 0)
+	var deltas []Delta
+	for i := range metrics * buckets {
+		start := int64(i/metrics) * 10
+		if start == 0 { // the builder lengthens its steps in the empty time before this bucket
+			start = 1_000_000
+		}
+		deltas = append(deltas, newDelta(fmt.Sprintf(`m{a="%d"}`, i%metrics), "a", start, 1))
+	}
+	db.add(deltas...)
+	mustFlush(t, db.DB)
+
+	total := 0
+	for b := db.flusher.newTotalsBuilder(rowsPerTx); b != nil; b = db.flusher.newTotalsBuilder(rowsPerTx) {
+		if err := b.run(db.file); err != nil {
+			t.Fatal(err)
+		}
+		total += b.rowsRead
+
+		// The last step may begin just below the limit, and gets more rows for each source.
+		if most := 2*rowsPerTx + 16*metrics; b.rowsRead > most {
+			t.Errorf("a transaction has read %d rows, want at most %d", b.rowsRead, most)
 		}
 	}
-	twoHours := window.Span{From: 3600, To: 3 * 3600}
-	minutes := window.Run{Width: 60, Span: twoHours}
-	hours := window.Run{Width: 3600, Span: twoHours}
-
-	f(3, 1000, 0)
-	f(0, 1000, 0, minutes)
-	f(3, 1000, 360, minutes)
-	f(3, 1000, 366, minutes, hours)
-	f(3, 365, 365, minutes, hours)
-
-	// The run of an expired tier begins at its cutoff, after its end. It must not offset the other tiers.
-	expired := window.Run{Width: 60, Span: window.Span{From: 24 * 3600, To: twoHours.To}}
-	f(3, 1000, 6, expired, hours)
-
-	// The plain product would overflow to 0.
-	f(1<<30, 1000, 1000, window.Run{Width: 1, Span: window.Span{To: 1 << 34}})
+	if total < len(deltas) {
+		t.Errorf("the builder has read %d rows, want at least %d", total, len(deltas))
+	}
 }
