@@ -92,10 +92,11 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), Options{})
 			mustApply(t, db, initEntry())
+			synctest.Wait() // for the flush of that entry
 			began := time.Now()
-			for round := 0; db.Stats().Flushes == 0; time.Sleep(time.Second) {
+			for round := 0; db.Stats().Flushes == 1; time.Sleep(time.Second) {
 				synctest.Wait()
-				if db.Stats().Flushes > 0 {
+				if db.Stats().Flushes > 1 {
 					break
 				}
 				if time.Since(began)%c.every == 0 {
@@ -107,10 +108,26 @@ func TestFlush_WaitsForMorePointsOfManyStreams(t *testing.T) {
 				}
 			}
 			if got := time.Since(began); got < c.want || got > c.want+time.Second {
-				t.Errorf("%d streams, a point every %v: the first flush is after %v, want %v", c.streams, c.every, got, c.want)
+				t.Errorf("%d streams, a point every %v: their first flush is after %v, want %v", c.streams, c.every, got, c.want)
 			}
 		})
 	}
+}
+
+func TestFlush_HistoryThatIsLoadedIntoANewClusterNeedsNoRollup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), Options{})
+		first := initEntry()
+		first.ClockMs = epoch.UnixMilli()
+		mustApply(t, db, first)
+		synctest.Wait()
+
+		mustApply(t, db, marked(2, epoch.UnixMilli(), Marked{Deltas: []Delta{newDelta("m", "a", 0, 1)}}))
+		mustFlush(t, db)
+		if s := db.Stats(); s.RowsWritten < uint64(len(first.Cluster.Tiers)) || s.RowsRolledUp != 0 {
+			t.Errorf("the flushes wrote %d rows and rolled up %d, want rows in each tier, and no rollup", s.RowsWritten, s.RowsRolledUp)
+		}
+	})
 }
 
 func TestFlush_DoesNotWaitWithABacklogOfEachStream(t *testing.T) {

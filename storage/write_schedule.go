@@ -31,6 +31,10 @@ func needsImmediateFlush(e *Entry, formatBefore ClusterFormat, hasQueuedRemoval 
 		return true
 	case flushInterval <= 0:
 		return false
+	case e.Kind == KindInit:
+		// The first flush marks the empty past as rolled up and packed. A history that is loaded afterwards goes
+		// straight to all tiers, instead of being read and rewritten for each.
+		return true
 	case e.Kind == KindRetention, e.Kind == KindRetentionRule:
 		// A shorter retention may be the way out of a full disk, so it does not wait for a deferred flush.
 		return true
