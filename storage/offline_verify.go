@@ -124,6 +124,7 @@ type verifier struct {
 	// nil if the file cannot be loaded.
 	loadedFile
 	view                     *view
+	residentMetrics          rows.NodeSet
 	removedMetrics           rows.NodeSet // see hasPendingRemoval
 	steps                    uint64
 	tx                       *bbolt.Tx
@@ -131,6 +132,7 @@ type verifier struct {
 	recomputedMetricRows     map[uint32]rows.Counters         // counters recomputed from the base tier's fleet rows
 	unclaimedSeries          int64                            // stored series that no metric has counted yet
 	totalChecks              []totalCheck
+	labelNamesOfSet          [][]string // by the number of the set of totals
 	rowReader                *rows.Reader
 	fleetDropCutoffs         []int64 // per tier, the time from which fleet rows must exist
 	// rollupSums holds for each tier its values minus those of the next finer tier, over the time for which both
@@ -139,21 +141,14 @@ type verifier struct {
 	// foundEnds and expectedEnds count for each tier the first and last fleet rows of all metrics.
 	foundEnds, expectedEnds []uint64
 
-	// The fields below describe the tier being checked.
-	tier                    int
-	width                   window.Width
-	fleetCutoff, nodeCutoff int64                   // times from which fleet rows and node rows must exist
-	metricsInTier           map[uint32]metricInTier // a bounded cache
-	// fleetCursorsByMetric finds the fleet row that belongs to each bucket of node rows.
-	fleetCursorsByMetric map[uint32]*rows.FleetCursor
-	// These two sums must match. They count the values in this tier's fleet rows and in its node
-	// rows. Both exclude time whose node rows have expired.
-	fleetRowValueCount, nodeRowValueCount uint64
-	nodesExpectedInBucket                 []uint32 // nodes still expected in the current bucket
-	bucketValueCount                      uint64   // values in the current bucket's node rows so far
-	currentBucketKey                      rows.Key // key of the current bucket
-	wantBucketValueCount                  uint64   // values in the current bucket's fleet row
-	isBucketCounted                       bool     // its fleet row was already counted as its node row
+	// These describe the archived metrics.
+	indexCheck     archive.IndexCheck
+	placeholders   rows.NodeSet
+	metricsToCount rows.NodeSet // their counters must be compared with the base rows and the series
+
+	liveMetrics map[uint32]*checkedMetric // a bounded cache, which all tiers share
+
+	*tierCheck // of the tier whose turn it is
 }
 
 // countRecord counts a record, and periodically reports progress and checks for cancellation.
@@ -164,6 +159,9 @@ func (v *verifier) countRecord() error {
 
 // step is countRecord for work that does not count as a record.
 func (v *verifier) step() error {
+	if v.abortErr != nil { // the check of another tier has met it
+		return v.abortErr
+	}
 	if v.steps++; v.steps%recordsPerProgressReport != 0 {
 		return nil
 	}
@@ -211,6 +209,7 @@ func (v *verifier) check(tx *bbolt.Tx, file *os.File) error {
 // checkRecords is check for a file whose pages are valid.
 func (v *verifier) checkRecords(tx *bbolt.Tx) error {
 	v.tx, v.rowReader = tx, &rows.Reader{Tx: tx}
+	v.tierCheck = new(tierCheck) // reports of damage outside the tiers read its width too
 	err := fileops.Guard(func() error { return v.readAndCheckCatalogue(tx) })
 	if err != nil && !errors.As(err, new(*DamagedError)) && !errors.Is(err, fileops.ErrPages) {
 		return err // the file is not a state file, or has an unsupported version
@@ -269,22 +268,12 @@ func (v *verifier) checkTables() {
 	v.fleetDropCutoffs = v.state.rowDropCutoffs(fleetRows)
 	v.rollupSums = make([]uint64, len(v.cluster.Tiers))
 	v.foundEnds = make([]uint64, len(v.cluster.Tiers))
+	v.expectedEnds = make([]uint64, len(v.cluster.Tiers))
 
 	v.checkArchiveBlocks()
-	v.checkConsistency(v.countExpectedEnds)
 	v.prepareTotalChecks()
-	for tier := range v.cluster.Tiers {
-		v.tier, v.width = tier, v.cluster.Tiers[tier].Width
-		v.fleetCutoff, v.nodeCutoff = v.fleetDropCutoffs[tier], v.state.rowDropCutoffs(nodeRows)[tier]
-		v.metricsInTier = make(map[uint32]metricInTier)
-		v.fleetCursorsByMetric = make(map[uint32]*rows.FleetCursor)
-		v.fleetRowValueCount, v.nodeRowValueCount, v.nodesExpectedInBucket, v.bucketValueCount, v.wantBucketValueCount = 0, 0, v.nodesExpectedInBucket[:0], 0, 0
-		v.checkFleetRows()
-		v.checkBlocks(rows.NodeTable(v.width), v.checkNodeRow, func(r rows.Record) error { return checkSketch(r.Value) })
-		v.checkConsistency(v.finishBucketCheck)
-		v.checkConsistency(v.finishTierChecks)
-		v.checkConsistency(v.finishTotalChecks)
-	}
+	v.checkConsistency(v.surveyMetrics)
+	v.checkTiers()
 	v.checkBlocks(rows.TableSeries, v.checkSeriesRow, nil)
 	v.checkConsistency(v.checkArchivedMetrics)
 	v.checkConsistency(v.checkAllSeriesHaveCounters)
@@ -313,24 +302,6 @@ func (v *verifier) checkRecordsInIsolation() {
 	}
 }
 
-// finishTierChecks runs the checks for a whole tier. Fleet rows and node rows must hold the same
-// number of values, each metric's first and last row must exist, and the tier must hold as many
-// values as the finer rows it was rolled up from.
-func (v *verifier) finishTierChecks() error {
-	if v.fleetRowValueCount != v.nodeRowValueCount {
-		return newDamagedError(rows.NodeTable(v.width), "all", fmt.Errorf("node rows hold %d values, but the fleet rows hold %d", v.nodeRowValueCount, v.fleetRowValueCount))
-	}
-
-	// Only a file that fails these checks is read again, to find the metric.
-	if v.foundEnds[v.tier] != v.expectedEnds[v.tier] {
-		return v.findMetricWithoutEnds()
-	}
-	if v.rollupSums[v.tier] != 0 {
-		return v.findMetricWithWrongRollup()
-	}
-	return nil
-}
-
 // hasPendingRemoval reports whether a pending delete or quarantine still has to rewrite rows of a
 // metric, whose counters then differ from its rows.
 func (v *verifier) hasPendingRemoval(metric uint32) bool {
@@ -349,7 +320,7 @@ func (v *verifier) checkRecord(wrapErr func(error) *DamagedError, checkInContext
 		if err == nil {
 			return nil
 		}
-		v.firstInconsistency = wrapErr(err)
+		v.firstInconsistency = cmp.Or(v.firstInconsistency, wrapErr(err)) // another tier may have had a turn
 	}
 	if err := checkAlone(); err != nil {
 		v.addCorruptRecord(wrapErr(err))
@@ -443,14 +414,15 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 		return nil // the row has expired and will be dropped
 	}
 
-	m, err := v.metricInTier(k.Metric)
-	if err != nil || k.Start < m.fleetCutoff {
+	m, err := v.loadMetric(k.Metric)
+	if err != nil || k.Start < m.ruleCutoff {
 		return err
 	}
-	if m.ends.Clip(window.Span{From: k.Start, To: k.Start + 1}).Empty() {
+	ends := m.record.EndsOf(v.tier)
+	if ends.Clip(window.Span{From: k.Start, To: k.Start + 1}).Empty() {
 		return errFirstOrLastRowMissing
 	}
-	if k.Start == m.ends.First || k.Start == m.ends.Last {
+	if k.Start == ends.First || k.Start == ends.Last {
 		v.foundEnds[v.tier]++
 	}
 
@@ -466,10 +438,10 @@ func (v *verifier) checkFleetRow(k rows.Key, row rows.FleetRow) error {
 		return nil
 	}
 	weighted := count * (maphash.Comparable(checkSeed, k.Metric) | 1)
-	if v.isRollupComparable(v.tier, k.Metric, m.lowResolutionSpans, k.Start) {
+	if v.isRollupComparable(v.tier, k.Metric, m.record.LowResolutionSpans, k.Start) {
 		v.rollupSums[v.tier] += weighted
 	}
-	if v.isRollupComparable(v.tier+1, k.Metric, m.lowResolutionSpans, k.Start) {
+	if v.isRollupComparable(v.tier+1, k.Metric, m.record.LowResolutionSpans, k.Start) {
 		v.rollupSums[v.tier+1] -= weighted
 	}
 	if v.tier > 0 {
@@ -512,8 +484,10 @@ func (v *verifier) checkNodeRow(r rows.Record) error {
 		return nil
 	}
 
-	m, err := v.metricInTier(k.Metric)
-	v.countNodeRow(k, m, count)
+	m, err := v.loadMetric(k.Metric)
+	if err == nil {
+		v.countNodeRow(k, m, count)
+	}
 	return err
 }
 
@@ -522,8 +496,8 @@ func (v *verifier) hasNodeRowExpired(k rows.Key) (bool, error) {
 		return true, nil
 	}
 
-	m, err := v.metricInTier(k.Metric)
-	return k.Start < m.nodeCutoff, err
+	m, err := v.loadMetric(k.Metric)
+	return err == nil && k.Start < m.ruleCutoff, err
 }
 
 // omittedNode returns the node for which a fleet row also serves as the node row.
@@ -533,7 +507,7 @@ func (v *verifier) omittedNode(row rows.FleetRow) (uint32, bool) {
 }
 
 // countNodeRow adds a node row to the checks of its tier, its totals and its series.
-func (v *verifier) countNodeRow(k rows.Key, m metricInTier, count uint64) {
+func (v *verifier) countNodeRow(k rows.Key, m *checkedMetric, count uint64) {
 	v.nodeRowValueCount += count
 	v.addToTotalChecks(k, m, count)
 	if v.tier > 0 || k.Metric >= rows.FirstTotal {

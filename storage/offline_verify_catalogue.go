@@ -29,7 +29,10 @@ func (v *verifier) readAndCheckCatalogue(tx *bbolt.Tx) (err error) {
 	v.view = newFileView(v.rowReader, v.catalogue, v.cluster, v.state)
 
 	v.removedMetrics = metricsOfRemovals(v.state.pendingRemovals)
-	err = scanMetricRecords(tx, &v.state, func(uint32, rows.MetricRow) error { return v.step() })
+	err = scanMetricRecords(tx, &v.state, func(n uint32, _ rows.MetricRow) error {
+		v.residentMetrics.Add(n)
+		return v.step()
+	})
 
 	for _, check := range []func(*bbolt.Tx) error{v.checkNodeIDs, v.readTotalRecords, v.checkLivenessAndGaps, v.checkProducersAndMarks} {
 		if err != nil {
@@ -81,71 +84,99 @@ func (v *verifier) checkArchiveBlocks() {
 
 // eachMetricRecord calls fn for the record of each metric and total. archived is nil unless it is in the archive.
 func (v *verifier) eachMetricRecord(fn func(number uint32, row *rows.MetricRow, archived *archive.Metric) error) error {
-	next := uint32(0)
-	visitArchivedBefore := func(end uint32) error {
-		for ; next < end; next++ {
-			m, err := v.view.loadArchivedMetric(next)
-			if err == nil {
-				err = cmp.Or(fn(next, &m.archived.Row, m.archived), v.step())
-			}
+	visit := func(n uint32) error {
+		if v.isArchived(n) {
+			m, err := v.view.readArchivedRecord(n)
 			if err != nil {
 				return err
 			}
+			return fn(n, &m.Row, m)
 		}
-		return nil
-	}
 
-	err := scanMetricRecords(v.tx, &v.state, func(n uint32, row rows.MetricRow) error {
-		if err := visitArchivedBefore(n); err != nil {
+		row, err := v.view.metricRowReader.read(v.tx, n)
+		if err != nil {
 			return err
 		}
-		next++
-		return cmp.Or(fn(n, &row, nil), v.step())
-	})
-	if err == nil {
-		err = visitArchivedBefore(v.state.metricCount)
+		return fn(n, &row, nil)
 	}
 
-	for i := 0; i < len(v.catalogue.totals) && err == nil; i++ {
-		var row rows.MetricRow
-		t := v.catalogue.totals[i]
-		if row, err = v.view.metricRowReader.read(v.tx, t.number); err == nil {
-			err = fn(t.number, &row, nil)
+	for _, numbers := range []archive.Range{{To: v.state.metricCount}, {From: rows.FirstTotal, To: rows.FirstTotal + v.state.numTotals}} {
+		for n := numbers.From; n < numbers.To; n++ {
+			if err := cmp.Or(visit(n), v.step()); err != nil {
+				return err
+			}
 		}
+	}
+	return nil
+}
+
+// readMetricRecord returns the catalogue record of a metric or total. surveyMetrics has checked the rest of an
+// archived one.
+func (v *verifier) readMetricRecord(number uint32) (rows.MetricRow, error) {
+	if v.isArchived(number) {
+		return v.view.archive.MetricRow(number)
+	}
+	return v.view.metricRowReader.read(v.tx, number)
+}
+
+func (v *verifier) isArchived(number uint32) bool {
+	return v.view.archive != nil && number < rows.FirstTotal && !v.residentMetrics.Has(number)
+}
+
+// surveyMetrics reads every record once, and collects what the checks of the rows and indexes expect.
+func (v *verifier) surveyMetrics() error {
+	lowResolution := make([]lowResolutionUnion, len(v.totalChecks))
+	var starts []int64
+	err := v.eachMetricRecord(func(n uint32, row *rows.MetricRow, archived *archive.Metric) error {
+		for tier := range v.expectedEnds {
+			starts = v.appendRequiredEnds(starts[:0], n, row, tier)
+			v.expectedEnds[tier] += uint64(len(starts))
+		}
+		if archived != nil {
+			v.surveyArchivedMetric(n, archived)
+		}
+		return v.addLowResolutionToTotals(lowResolution, row)
+	})
+
+	for i, union := range lowResolution {
+		v.totalChecks[i].lowResolutionSpans = union.spans()
 	}
 	return err
 }
 
-// checkArchivedMetrics compares the archived records with the rows, the series and the indexes.
+func (v *verifier) surveyArchivedMetric(n uint32, m *archive.Metric) {
+	if rows.IsPlaceholder(m.Row.Name) {
+		v.placeholders.Add(n)
+	} else {
+		v.indexCheck.AddMetric(archive.Numbered{Number: n, Metric: m})
+	}
+
+	// Most records promise neither stored series nor base rows, and need no second read. A series that they have
+	// nevertheless remains unclaimed, and loadMetric adds those with a base row.
+	hasStoredSeries := !m.HoldsSeries && m.Row.Nodes > 0
+	if hasStoredSeries || !v.state.mayLackBaseRows(m.Row.First) {
+		v.metricsToCount.Add(n)
+	}
+}
+
+// checkArchivedMetrics compares the archived records with the base rows, the series and the indexes.
 func (v *verifier) checkArchivedMetrics() error {
 	if v.view.archive == nil {
 		return nil
 	}
 
-	var indexes archive.IndexCheck
-	var unindexed rows.NodeSet // the resident metrics and the placeholders
-	err := v.eachMetricRecord(func(n uint32, row *rows.MetricRow, archived *archive.Metric) error {
-		if archived == nil {
-			if n < rows.FirstTotal {
-				unindexed.Add(n)
-			}
-			return nil
+	for n := range v.metricsToCount.All {
+		m, err := v.view.readArchivedRecord(n)
+		if err = cmp.Or(err, v.step()); err != nil {
+			return err
 		}
-
-		if rows.IsPlaceholder(row.Name) {
-			unindexed.Add(n)
-		} else {
-			indexes.AddMetric(archive.Numbered{Number: n, Metric: archived})
+		if err := v.checkArchivedMetric(n, m); err != nil {
+			return newDamagedError(rows.TableArchivedMetrics, fmt.Sprintf("metric %q", m.Row.Name), err)
 		}
-		if err := v.checkArchivedMetric(n, archived); err != nil && v.abortErr == nil {
-			return newDamagedError(rows.TableArchivedMetrics, fmt.Sprintf("metric %q", row.Name), err)
-		}
-		return v.abortErr
-	})
-	if err != nil {
-		return err
 	}
-	return indexes.Finish(*v.view.archive, func(n uint32) bool { return !unindexed.Has(n) }, v.step)
+
+	isIndexed := func(n uint32) bool { return !v.residentMetrics.Has(n) && !v.placeholders.Has(n) }
+	return v.indexCheck.Finish(*v.view.archive, isIndexed, v.step)
 }
 
 func (v *verifier) checkArchivedMetric(n uint32, m *archive.Metric) error {
@@ -155,15 +186,12 @@ func (v *verifier) checkArchivedMetric(n uint32, m *archive.Metric) error {
 	return cmp.Or(v.checkSeries(rows.SeriesKey{Metric: n, Node: m.Nodes.From}, m.Row.Counters), v.checkMetric(n, &m.Row, 0))
 }
 
-// metricInTier holds the facts about a metric or total that the check of its rows needs.
-type metricInTier struct {
-	ends        rows.Ends
-	totals      []*total // those that include the metric, or the total itself
+// checkedMetric holds the facts about a metric or total that the check of its rows needs.
+type checkedMetric struct {
+	record      rows.MetricRow // without the name
+	totals      []*total       // those that include the metric, or the total itself
 	hasNodeRows bool
-
-	fleetCutoff, nodeCutoff int64 // times from which its fleet rows and node rows must exist
-
-	lowResolutionSpans []rows.LowResolutionSpan
+	ruleCutoff  int64 // earlier rows may be absent in every tier
 }
 
 // maxCachedMetrics bounds the caches of the verifier. Rows are sorted by time, so these need room only for
@@ -172,69 +200,66 @@ func (v *verifier) maxCachedMetrics() int {
 	return min(1024+2*int(v.state.metricCount-v.state.archive.metricCount), 1<<18)
 }
 
-func (v *verifier) metricInTier(number uint32) (metricInTier, error) {
-	if m, ok := v.metricsInTier[number]; ok {
+// loadMetric returns the metric or total of a row. The checks of other tiers may run meanwhile.
+func (v *verifier) loadMetric(number uint32) (_ *checkedMetric, err error) {
+	if v.tier == 0 && v.isArchived(number) {
+		v.metricsToCount.Add(number)
+	}
+
+	m := v.liveMetrics[number]
+	if m == nil && v.isArchived(number) {
+		v.waitForTurn(number)
+		m = v.liveMetrics[number]
+	}
+	if m != nil {
 		return m, nil
 	}
 
-	row, err := v.readMetricRecord(number)
-	if err != nil {
-		return metricInTier{}, err
+	m = &checkedMetric{hasNodeRows: true}
+	if m.record, err = v.readMetricRecord(number); err != nil {
+		return nil, err
 	}
-	m := metricInTier{ends: row.EndsOf(v.tier), hasNodeRows: true}
-	m.fleetCutoff = v.rowDropCutoffOf(number, &row, v.tier, fleetRows)
-	m.nodeCutoff = v.rowDropCutoffOf(number, &row, v.tier, nodeRows)
-	m.lowResolutionSpans = row.LowResolutionSpans
+	m.ruleCutoff = v.state.ruleCutoff(v.retainedName(number, &m.record))
 	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
 		m.totals = []*total{t.asTotal}
 		m.hasNodeRows = t.hasNodeRows()
-	} else if m.totals, err = v.totalsOfMetric(row.Name); err != nil {
-		return m, err
+	} else if m.totals, err = v.totalsOfMetric(m.record.Name); err != nil {
+		return nil, err
 	}
+	m.record.Name = ""
 
-	if len(v.metricsInTier) >= v.maxCachedMetrics() {
-		clear(v.metricsInTier)
+	if len(v.liveMetrics) >= v.maxCachedMetrics() {
+		clear(v.liveMetrics)
 	}
-	v.metricsInTier[number] = m
+	v.liveMetrics[number] = m
 	return m, nil
 }
 
-// rowDropCutoffOf returns the time from which the rows of a metric or total must exist in a tier.
-func (v *verifier) rowDropCutoffOf(number uint32, row *rows.MetricRow, tier int, kind rowKind) int64 {
-	name := row.Name
+// retainedName returns the name by which retention rules apply to a metric or total.
+func (v *verifier) retainedName(number uint32, row *rows.MetricRow) string {
 	if t := v.catalogue.metricOrTotalByNumber(number); t != nil {
-		name = t.retainedName()
+		return t.retainedName()
 	}
-	return v.state.rowDropCutoffOf(name, tier, kind)
-}
-
-func (v *verifier) readMetricRecord(number uint32) (rows.MetricRow, error) {
-	row, err := v.view.metricRowReader.read(v.tx, number)
-	if !errors.Is(err, rows.ErrMissing) || v.view.archive == nil {
-		return row, err
-	}
-
-	m, err := v.view.loadArchivedMetric(number)
-	if err != nil {
-		return row, err
-	}
-	return m.archived.Row, nil
+	return row.Name
 }
 
 // totalsOfMetric returns the totals that are switched on and must include a metric.
-func (v *verifier) totalsOfMetric(name string) (totals []*total, _ error) {
+func (v *verifier) totalsOfMetric(name string) ([]*total, error) {
 	f := v.catalogue.family(window.Metric(name).Name())
 	if f == nil {
 		return nil, nil
 	}
 
 	labels := selectableLabels(window.Metric(name))
+	totals := make([]*total, 0, len(f.totalSets))
+	value := make([]byte, 0, 256)
 	for _, g := range f.totalSets {
 		if v.totalSets[g.number].Retired {
 			continue
 		}
 
-		t := g.totalsByLabelValue[joinLabelValues(labels, g.labelNames())]
+		value = appendLabelValues(value[:0], labels, v.labelNamesOfSet[g.number])
+		t := g.totalsByLabelValue[string(value)]
 		if t == nil {
 			return nil, newDamagedError(rows.TableTotals, fmt.Sprintf("total of metric %q", name), rows.ErrMissing)
 		}
@@ -245,11 +270,11 @@ func (v *verifier) totalsOfMetric(name string) (totals []*total, _ error) {
 
 var errFirstOrLastRowMissing = errors.New("the metric's first or last rows are missing")
 
-// requiredEnds returns the starts of the fleet rows that a record promises in a tier. Rows that have expired
+// appendRequiredEnds appends the starts of the fleet rows that a record promises in a tier. Rows that have expired
 // may be absent.
-func (v *verifier) requiredEnds(number uint32, row *rows.MetricRow, tier int) (starts []int64) {
+func (v *verifier) appendRequiredEnds(starts []int64, number uint32, row *rows.MetricRow, tier int) []int64 {
 	ends := row.EndsOf(tier)
-	from := v.rowDropCutoffOf(number, row, tier, fleetRows)
+	from := v.state.rowDropCutoffOf(v.retainedName(number, row), tier, fleetRows)
 	if ends.Exists && ends.Last >= from {
 		starts = append(starts, ends.Last)
 	}
@@ -259,20 +284,10 @@ func (v *verifier) requiredEnds(number uint32, row *rows.MetricRow, tier int) (s
 	return starts
 }
 
-func (v *verifier) countExpectedEnds() error {
-	v.expectedEnds = make([]uint64, len(v.cluster.Tiers))
-	return v.eachMetricRecord(func(n uint32, row *rows.MetricRow, _ *archive.Metric) error {
-		for tier := range v.expectedEnds {
-			v.expectedEnds[tier] += uint64(len(v.requiredEnds(n, row, tier)))
-		}
-		return nil
-	})
-}
-
 func (v *verifier) findMetricWithoutEnds() error {
 	table := rows.FleetTable(v.width)
 	err := v.eachMetricRecord(func(n uint32, row *rows.MetricRow, _ *archive.Metric) error {
-		for _, start := range v.requiredEnds(n, row, v.tier) {
+		for _, start := range v.appendRequiredEnds(nil, n, row, v.tier) {
 			if ok, err := v.rowReader.Fleet(v.width).Has(n, start); !ok {
 				return newDamagedError(table, fmt.Sprintf("metric %q", v.view.describeMetric(n)), cmp.Or(err, errFirstOrLastRowMissing))
 			}
@@ -311,7 +326,7 @@ func (v *verifier) findMetricWithWrongRollup() error {
 
 // countComparableValues counts the values of a metric in the current tier or the next finer one.
 func (v *verifier) countComparableValues(metric uint32, record *rows.MetricRow, tier int) (count uint64, _ error) {
-	from := v.rowDropCutoffOf(metric, record, tier, fleetRows)
+	from := v.state.rowDropCutoffOf(v.retainedName(metric, record), tier, fleetRows)
 	retained := record.EndsOf(tier).Clip(window.Span{From: from, To: window.MaxTime})
 	for row, err := range v.rowReader.Fleet(v.cluster.Tiers[tier].Width).Rows(metric, retained) {
 		if err != nil {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"hash/maphash"
 
-	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -17,47 +17,37 @@ import (
 type totalCheck struct {
 	unbuiltSpan        window.Span
 	lowResolutionSpans []rows.LowResolutionSpan // spans in which a source metric has lost its finer fleet rows
-	valueCountChecksum uint64
 }
 
 var checkSeed = maphash.MakeSeed()
 
-// prepareTotalChecks prepares the checks of all totals.
+// prepareTotalChecks prepares the checks of all totals, except for their low-resolution spans.
 func (v *verifier) prepareTotalChecks() {
 	v.totalChecks = make([]totalCheck, len(v.catalogue.totals))
 	for i, t := range v.catalogue.totals {
 		v.totalChecks[i].unbuiltSpan = v.totalSets[t.totalSet.number].Unbuilt
 	}
+	v.labelNamesOfSet = lists.Map(v.catalogue.totalSets, (*totalSet).labelNames)
+}
 
-	if len(v.totalChecks) == 0 {
-		return
+// addLowResolutionToTotals adds the low-resolution spans of a metric to the unions of its totals.
+func (v *verifier) addLowResolutionToTotals(unions []lowResolutionUnion, row *rows.MetricRow) error {
+	if len(row.LowResolutionSpans) == 0 || len(unions) == 0 {
+		return nil
 	}
 
-	unions := make([]lowResolutionUnion, len(v.totalChecks))
-	v.checkConsistency(func() error {
-		return v.eachMetricRecord(func(_ uint32, row *rows.MetricRow, _ *archive.Metric) error {
-			if len(row.LowResolutionSpans) == 0 {
-				return nil
-			}
-
-			totals, err := v.totalsOfMetric(row.Name)
-			for _, t := range totals {
-				for _, h := range row.LowResolutionSpans {
-					unions[t.number-rows.FirstTotal].add(h)
-				}
-			}
-			return err
-		})
-	})
-
-	for i, union := range unions {
-		v.totalChecks[i].lowResolutionSpans = union.spans()
+	totals, err := v.totalsOfMetric(row.Name)
+	for _, t := range totals {
+		for _, h := range row.LowResolutionSpans {
+			unions[t.number-rows.FirstTotal].add(h)
+		}
 	}
+	return err
 }
 
 // addToTotalChecks adds a row of the current tier to the check of each total that it belongs to.
 // k.Node is fleetRowNodeNumber for a fleet row.
-func (v *verifier) addToTotalChecks(k rows.Key, m metricInTier, count uint64) {
+func (v *verifier) addToTotalChecks(k rows.Key, m *checkedMetric, count uint64) {
 	// Skip a metric that is in no total. Also skip a bucket whose rollup is unfinished, because
 	// totals are rolled up after their metrics.
 	b := window.Span{From: k.Start, To: k.Start + int64(v.width)}
@@ -73,15 +63,15 @@ func (v *verifier) addToTotalChecks(k rows.Key, m metricInTier, count uint64) {
 	for _, t := range m.totals {
 		c := &v.totalChecks[t.number-rows.FirstTotal]
 		if (k.Node == fleetRowNodeNumber || t.totalSet.hasNodeRows) && !c.unbuiltSpan.Overlaps(b) && finestTierAfterDeletes(c.lowResolutionSpans, k.Start) <= v.tier {
-			c.valueCountChecksum += weight
+			v.totalChecksums[t.number-rows.FirstTotal] += weight
 		}
 	}
 }
 
 // finishTotalChecks reports a total that differs from its source metrics in the current tier.
 func (v *verifier) finishTotalChecks() error {
-	for i := range v.totalChecks {
-		if v.totalChecks[i].valueCountChecksum != 0 {
+	for i, sum := range v.totalChecksums {
+		if sum != 0 {
 			return newDamagedError(rows.TableTotals, fmt.Sprintf("%s, buckets of %v", v.catalogue.totals[i].name, v.width), errors.New("the total's rows are not the merge of its metrics' rows"))
 		}
 	}

@@ -14,8 +14,16 @@ import (
 // The methods in this file read the records of single metrics and series, wherever the view has them.
 
 // loadArchivedMetric returns a metric that must be in the archive.
-func (v *view) loadArchivedMetric(number uint32) (_ *metric, err error) {
-	var record *archive.Metric
+func (v *view) loadArchivedMetric(number uint32) (*metric, error) {
+	record, err := v.readArchivedRecord(number)
+	if err != nil {
+		return nil, err
+	}
+	return newArchivedMetric(number, record), nil
+}
+
+// readArchivedRecord returns the record of a metric that must be in the archive.
+func (v *view) readArchivedRecord(number uint32) (record *archive.Metric, err error) {
 	if v.archive != nil {
 		if record, err = v.archive.Metric(number); err != nil {
 			return nil, err
@@ -25,7 +33,7 @@ func (v *view) loadArchivedMetric(number uint32) (_ *metric, err error) {
 	if record == nil {
 		return nil, newDamagedError(rows.TableArchivedMetrics, fmt.Sprint("metric ", number), rows.ErrMissing)
 	}
-	return newArchivedMetric(number, record), nil
+	return record, nil
 }
 
 // metricByNumber returns a metric of the view.

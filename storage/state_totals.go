@@ -122,7 +122,18 @@ func (c *catalogue) newTotal(g *totalSet, value string) *total {
 
 // joinLabelValues returns the values of the named labels, separated by NUL, which no value contains.
 func joinLabelValues(labels []window.Label, names []string) string {
-	return strings.Join(lists.Map(names, func(name string) string { return valueOrEmpty(labels, name) }), "\x00")
+	return string(appendLabelValues(make([]byte, 0, 256), labels, names))
+}
+
+// appendLabelValues appends the result of joinLabelValues to b.
+func appendLabelValues(b []byte, labels []window.Label, names []string) []byte {
+	for i, name := range names {
+		if i > 0 {
+			b = append(b, 0)
+		}
+		b = append(b, valueOrEmpty(labels, name)...)
+	}
+	return b
 }
 
 func (g *totalSet) isSwitchedOff() bool { return g.active == nil }

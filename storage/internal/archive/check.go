@@ -1,9 +1,11 @@
 package archive
 
 import (
+	"encoding/binary"
 	"errors"
 	"hash/maphash"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -13,25 +15,28 @@ import (
 type IndexCheck struct {
 	entries uint64
 	hashes  uint64
+	buf     []byte
 }
 
 var checkSeed = maphash.MakeSeed()
 
-func (m *member) hash(family string) uint64 {
-	var h maphash.Hash
-	h.SetSeed(checkSeed)
-	maphash.WriteComparable(&h, m.Entry)
-	maphash.WriteComparable(&h, [3]string{family, m.edges, m.liveSpans})
+func (c *IndexCheck) hashMember(family string, m *member) uint64 {
+	b := binary.LittleEndian.AppendUint64(c.buf[:0], maphash.Comparable(checkSeed, m.Entry))
+	b = binread.AppendBytes(b, family)
+	b = binread.AppendBytes(b, m.edges)
+	b = binread.AppendBytes(b, m.liveSpans)
 	for _, l := range m.labels {
-		maphash.WriteComparable(&h, l)
+		b = binread.AppendBytes(binread.AppendBytes(b, l.Name), l.Value)
 	}
-	return h.Sum64()
+
+	c.buf = b
+	return maphash.Bytes(checkSeed, b)
 }
 
 // AddMetric adds the record of an archived metric.
 func (c *IndexCheck) AddMetric(m Numbered) {
 	added := newMember(m)
-	c.entries += added.hash(window.Metric(m.Row.Name).Name())
+	c.entries += c.hashMember(window.Metric(m.Row.Name).Name(), &added)
 	c.hashes += maphash.Comparable(checkSeed, HashedName{HashOf(m.Row.Name), m.Number})
 }
 
@@ -76,23 +81,25 @@ func (c *IndexCheck) subtractFamily(a Archive, f *Family, step func() error) err
 		if err != nil {
 			return err
 		}
-		members, err := chunk.members()
-		if err != nil {
-			return err
+
+		found := Extent{ID: e.ID}
+		for i := range chunk.Entries {
+			found.include(&chunk.Entries[i])
 		}
-		if extentOf(e.ID, members) != e || e.Span.Intersect(f.Span) != e.Span && !e.Span.Empty() {
+		if found != e || e.Span.Intersect(f.Span) != e.Span && !e.Span.Empty() {
 			return a.damaged(tableTimes, e.key(int64(f.ID)), errIndex)
 		}
 
-		for i := range members {
-			if low := members[i].LowResolution; !low.Empty() && low.Intersect(f.LowResolution) != low {
+		err = chunk.eachMember(func(m *member) error {
+			if low := m.LowResolution; !low.Empty() && low.Intersect(f.LowResolution) != low {
 				return a.damaged(tableCatalogue, familyKey(f.Name, f.ID), errIndex)
 			}
 
-			c.entries -= members[i].hash(f.Name)
-			if err := step(); err != nil {
-				return err
-			}
+			c.entries -= c.hashMember(f.Name, m)
+			return step()
+		})
+		if err != nil {
+			return err
 		}
 	}
 	return nil

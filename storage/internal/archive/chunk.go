@@ -406,27 +406,40 @@ func (c *Chunk) Label(name string) (Column, error) {
 }
 
 func (c *Chunk) members() ([]member, error) {
+	members := make([]member, 0, len(c.Entries))
+	err := c.eachMember(func(m *member) error {
+		members = append(members, member{m.Entry, m.edges, m.liveSpans, slices.Clone(m.labels)})
+		return nil
+	})
+	return members, err
+}
+
+// eachMember calls visit for each member until it returns an error. The member is valid during the call.
+func (c *Chunk) eachMember(visit func(*member) error) error {
 	edges, err := c.Edges()
 	liveSpans, liveErr := c.parseColumn(c.liveSpans)
 	if err = cmp.Or(err, liveErr); err != nil {
-		return nil, err
+		return err
 	}
 
-	members := make([]member, len(c.Entries))
-	for i, e := range c.Entries {
-		members[i] = member{Entry: e, edges: edges.ValueOf(i), liveSpans: liveSpans.ValueOf(i)}
-	}
-
-	for _, label := range c.labels {
-		column, err := c.parseColumn(label.data)
-		if err != nil {
-			return nil, err
+	columns := make([]Column, len(c.labels))
+	for i, label := range c.labels {
+		if columns[i], err = c.parseColumn(label.data); err != nil {
+			return err
 		}
-		for i, index := range column.Indexes {
-			if index > 0 {
-				members[i].labels = append(members[i].labels, window.Label{Name: label.name, Value: column.Values[index-1]})
+	}
+
+	var m member
+	for i, e := range c.Entries {
+		m = member{e, edges.ValueOf(i), liveSpans.ValueOf(i), m.labels[:0]}
+		for k := range columns {
+			if index := columns[k].Indexes[i]; index > 0 {
+				m.labels = append(m.labels, window.Label{Name: c.labels[k].name, Value: columns[k].Values[index-1]})
 			}
 		}
+		if err := visit(&m); err != nil {
+			return err
+		}
 	}
-	return members, nil
+	return nil
 }

@@ -275,8 +275,12 @@ func (a Archive) putChunk(f *Family, id uint32, members []member) {
 func extentOf(id uint32, members []member) Extent {
 	e := Extent{ID: id}
 	for i := range members {
-		e.Span = spanset.Enclosing(e.Span, members[i].Span())
-		e.Gaps = spanset.Enclosing(e.Gaps, members[i].Gaps)
+		e.include(&members[i].Entry)
 	}
 	return e
+}
+
+func (e *Extent) include(entry *Entry) {
+	e.Span = spanset.Enclosing(e.Span, entry.Span())
+	e.Gaps = spanset.Enclosing(e.Gaps, entry.Gaps)
 }

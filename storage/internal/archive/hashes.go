@@ -28,7 +28,7 @@ type Hash uint64
 
 // HashOf returns the hash of a name.
 func HashOf(name string) Hash {
-	sum := sha256.Sum256([]byte(name))
+	sum := sha256.Sum256(append(make([]byte, 0, 512), name...)) // a conversion would allocate
 	return Hash(binary.BigEndian.Uint64(sum[:]))
 }
 

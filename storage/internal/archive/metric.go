@@ -105,12 +105,16 @@ func ParseMetric(b []byte) (*Metric, error) {
 	return m, decodeAll(b, m.read)
 }
 
-func (m *Metric) read(r *binread.Reader) {
-	var err error
-	if m.Row, err = rows.ParseMetricRow(r.Bytes("record", len(r.Rest))); err != nil {
+func readMetricRow(r *binread.Reader) rows.MetricRow {
+	row, err := rows.ParseMetricRow(r.Bytes("record", len(r.Rest)))
+	if err != nil {
 		r.Fail("%w", err)
 	}
+	return row
+}
 
+func (m *Metric) read(r *binread.Reader) {
+	m.Row = readMetricRow(r)
 	m.HoldsSeries = r.Number("holds series", 1) == 1
 	m.Nodes = readRange(r, "nodes")
 	if m.HoldsSeries && (m.Row.Nodes != 1 || m.Nodes != RangeOf(m.Nodes.From)) {
@@ -134,6 +138,17 @@ func (a Archive) Metric(number uint32) (*Metric, error) {
 		return nil, err
 	}
 	return m, nil
+}
+
+// MetricRow returns the field Row of a metric that must be archived. It neither decodes nor checks the other fields.
+func (a Archive) MetricRow(number uint32) (rows.MetricRow, error) {
+	value, err := a.Rows.Blocks(rows.TableArchivedMetrics).GetRequired(metricKey(number))
+	r := binread.Reader{Rest: value, Err: err}
+	row := readMetricRow(&r)
+	if r.Err != nil {
+		return rows.MetricRow{}, a.damaged(rows.TableArchivedMetrics, metricKey(number), r.Err)
+	}
+	return row, nil
 }
 
 // PutMetric stores the record of a metric. Use it alone only for a change that leaves the metric's Entry
