@@ -74,6 +74,11 @@ type Sibling struct {
 
 func (h *heldValues) isStep() bool { return h.kind >= heldForNextPoint }
 
+// isSameHold reports whether both hold the values of the same point.
+func (h *heldValues) isSameHold(o *heldValues) bool {
+	return h.kind != notHeld && o.kind != notHeld && h.at == o.at
+}
+
 // isStepDue reports whether the held step has waited long enough, at a point with n new values. That
 // normally takes one scrape. But a step that neither the traffic nor the schedule of the scrapes
 // explains waits for the whole watch, in case a point of the former counter is lost or slow.

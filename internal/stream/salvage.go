@@ -22,25 +22,45 @@ import (
 // In every case, later points of the sender are counted once. Salvage cannot detect values that
 // were counted under a checkpoint that is now evicted. The caller must rule that out.
 func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err error) {
-	own, ownBody := Split(checkpoint)
-	_, fromBody := Split(from)
-	header, toBody := Split(to)
+	var own, before, after streamState
+	if err := cmp.Or(own.load(checkpoint), before.load(from), after.load(to)); err != nil {
+		return checkpoint, Conflict, err
+	}
 	// Equal states must have equal bytes, but a checkpoint of an old format has no layout.
-	ownBody, fromBody, toBody = withoutLayout(ownBody), withoutLayout(fromBody), withoutLayout(toBody)
-	if bytes.Equal(checkpoint, from) && !bytes.Equal(from, to) && len(toBody) > 0 {
+	ownBody, fromBody, toBody := withoutLayout(own.checkpointBody), withoutLayout(before.checkpointBody), withoutLayout(after.checkpointBody)
+
+	held := &before.evidence.held
+	isSameHold := held.isSameHold(&own.evidence.held)
+	isUnchanged := bytes.Equal(checkpoint, from) && !bytes.Equal(from, to) ||
+		isSameHold && bytes.Equal(ownBody, fromBody) && !held.isSameHold(&after.evidence.held)
+	if isUnchanged && len(toBody) > 0 {
 		next = toBody // the bodies may be equal, if the write has only confirmed held values
 	} else if next, verdict, err = salvageCheckpointBody(ownBody, fromBody, toBody); verdict != Counted || err != nil {
 		return checkpoint, verdict, err
 	}
+
+	// This cluster may have counted the held values without a further point, and the write may include them.
+	if held.kind != notHeld && !isSameHold && len(checkpoint) > 0 {
+		return checkpoint, Conflict, nil
+	}
+
+	header := after.Header
 	if own.LastMs > header.LastMs {
-		header = own
+		header = own.Header
 	}
 	if header.Sender == 0 {
 		return next, Counted, nil
 	}
 	header.LastMs = max(header.LastMs, ceilMs(lastPointTime(next)))
-	// The evidence describes other points than the merged body, so it is dropped.
-	return header.encodeWithBody(nil, next), Counted, nil
+
+	// The evidence may describe other points than the merged body, so it is kept only for held values. Their
+	// names come from this cluster, whose format may not allow any.
+	var kept evidence
+	if after.evidence.held.kind != notHeld {
+		kept = after.evidence
+		kept.series = own.evidence.series
+	}
+	return header.encodeWithBody(kept.appendTo(nil), next), Counted, nil
 }
 
 // IsDelta reports whether a checkpoint is that of a delta stream. Later points of any other stream make up

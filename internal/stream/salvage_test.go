@@ -199,3 +199,49 @@ func TestSalvage_Verdicts(t *testing.T) {
 		t.Errorf("checkpoints of different kinds: %v", err)
 	}
 }
+
+// A backup holds a jump of 900,000 values, which the lost log has confirmed. Any leader of the restored cluster may
+// settle it too.
+func TestSalvage_CountsHeldValuesOnce(t *testing.T) {
+	recheck := func(seconds float64) Point { return Point{At: at(seconds), Cumulative: true, Replica: 1, Recheck: true} }
+	afterJump := func(points ...Point) []byte {
+		s := newFakeStore(t)
+		s.storesSeries = true
+		s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
+		for _, p := range points {
+			s.apply(scrapedIdentity("a"), p)
+		}
+		return s.values[scrapedIdentity("a").Key]
+	}
+	holding, settled := afterJump(), afterJump(recheck(30))
+	nextScrape := afterJump(scrapedBy(1, 45, 5_900_200))
+
+	wantSalvage(t, "still held", holding, holding, nextScrape, Counted)
+	wantSalvage(t, "settled in both", settled, holding, settled, Repeated)
+	wantSalvage(t, "settled after the restore", settled, holding, nextScrape, Conflict)
+
+	// A fast scrape adds values, and leaves the jump held.
+	fast := scrapedBy(1, 31, 5_900_110)
+	next := wantSalvage(t, "fast scrape", holding, holding, afterJump(fast), Counted)
+	if got := HoldingOf(next); got != HoldsForSilence {
+		t.Errorf("HoldingOf(checkpoint after a fast scrape) = %d, want HoldsForSilence", got)
+	}
+	wantSalvage(t, "silence after a fast scrape", next, afterJump(fast), afterJump(fast, recheck(30)), Counted)
+}
+
+// The lost log has begun and settled a hold that the restored cluster has never had.
+func TestSalvage_CarriesHeldValuesWithoutTheirNames(t *testing.T) {
+	s, id := newFakeStore(t), scrapedIdentity("a")
+	s.storesSeries = true
+	s.play("0:5000000=unknown_age", pointForms["native"])
+	backup := s.values[id.Key]
+	s.play("15:5000100=100 30:5900100=jump", pointForms["native"])
+	holding := s.values[id.Key]
+	s.apply(id, Point{At: at(30), Cumulative: true, Replica: 1, Recheck: true})
+
+	next := wantSalvage(t, "jump", backup, backup, holding, Counted)
+	if got := HoldingOf(next); got != HoldsNothing {
+		t.Errorf("HoldingOf(salvaged checkpoint) = %d, want no names, because the cluster may be at format 9", got)
+	}
+	wantSalvage(t, "silence", next, holding, s.values[id.Key], Counted)
+}
