@@ -1,13 +1,17 @@
 package receiver
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
+	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func heldPointAt(at int64) *intake.Point {
@@ -61,4 +65,21 @@ func TestHeldPoints_AddsUpTheValuesListedUnderOneReason(t *testing.T) {
 
 	f(stream.ReasonJump, stream.ReasonJump, 120)
 	f(outcome.Reason{Code: stream.Ambiguous.String()}, stream.ReasonJump, 20)
+}
+
+// A backlog ends with a jump, so its stream looks silent at once. New streams need its room.
+func TestHeldValues_AreNotEvicted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &restartingServer{t: t, Receiver: newTestReceiver(t, validate.Limits{Streams: 6})}
+		s.handler = s.RemoteWriteHandler(remotewrite.Options{})
+
+		at := time.Now().Add(-2 * time.Hour)
+		for i, total := range []uint64{1000, 1010, 51_010} {
+			s.send(nativeSeries(at.Add(time.Duration(i)*15*time.Second), total))
+		}
+		for i := range 6 { // the last ones are rejected
+			postRemoteWrite(t, s.handler, messageTypeV1, nativeSeries(time.Now(), 0, "new", fmt.Sprint(i))...)
+		}
+		s.wantCount("nat{*}", window.Span{}, 50_010)
+	})
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 )
 
 // From ClusterFormat2 on, the leader chooses which streams to evict, and proposes a write with
@@ -82,7 +83,10 @@ type IdleStream struct {
 // the given lock, which guards the table.
 func (x *Table) EndedStreams(lock sync.Locker, atMs int64, limit int) []IdleStream {
 	slot := oldestActiveStreamMinute(atMs)
-	return x.oldestStreams(lock, limit, func(m *header) bool { return m.lastPointMinute() < slot || m.streamEnded && m.lastPointMs < atMs })
+	return x.oldestStreams(lock, limit, func(m *header) bool {
+		// In a backlog or after an outage, a stream is idle before the leader has settled its held values.
+		return m.holding != metricstream.HoldsForSilence && (m.lastPointMinute() < slot || m.streamEnded && m.lastPointMs < atMs)
+	})
 }
 
 // ExpiredStreams is like EndedStreams, for the streams that have expired at a time of the expiry clock.
