@@ -17,8 +17,7 @@ const maxTimestampedBuckets = 256
 
 // timestampedBucketBytes estimates the memory of one open bucket of values with explicit
 // timestamps. The client limits the number of such buckets so that they fit into
-// Options.MaxPendingBytes. BenchmarkIdleMemory measures the figure with hundreds of values per
-// bucket.
+// Options.MaxPendingBytes. The figure is that of a bucket with thousands of latencies.
 //
 // Encoding shrinks a bucket to a sixth of this size. Backpressure keeps half of the memory limit
 // free, so there is enough memory to encode all open buckets at once.
