@@ -357,8 +357,8 @@ func (st *Stream) findPossibleOriginal(g *sameNameStreams, p Point, all histogra
 		isCandidate := false
 		switch {
 		case m.key == st.id.Key:
-		// Another replica may lack the relabelling rule, so its later points prove nothing.
-		case p.Recheck && seen >= notBefore && m.replicaHash != p.Replica:
+		// Another replica may lack the relabelling rule, so its later points of an older stream prove nothing.
+		case p.Recheck && seen >= notBefore && m.replicaHash != p.Replica && m.valuesIngestedSince < p.At:
 			isCandidate = true
 		case seen >= notBefore, m.lastHistogram.isEmpty():
 		// The new series started after the last point of the old stream m, so it cannot hold the

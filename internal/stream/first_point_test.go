@@ -159,3 +159,17 @@ func TestFirstPoint_OutlastsAnEarlierPointOfAnotherReplica(t *testing.T) {
 		t.Errorf("Next(second point) = %s, want 20+20", got)
 	}
 }
+
+// A label set that has appeared later cannot be the original of a held one, whichever replica sends it.
+func TestFirstPoint_AwaitsNoLaterStreamOfAnotherReplica(t *testing.T) {
+	s := newFakeStore(t)
+	s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 100))
+
+	held, later := scrapedIdentity("b"), scrapedIdentity("c")
+	held.Group, later.Group = 2, 2
+	s.send(held, scrapedBy(1, 300, 20), "ambiguous")
+	s.send(later, scrapedBy(2, 307, 0, 1), "1")
+	if got := describeResult(s.apply(held, scrapedBy(1, 315, 40))); got != "20+20" {
+		t.Errorf("Next(second point) = %s, want 20+20", got)
+	}
+}
