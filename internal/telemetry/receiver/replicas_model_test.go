@@ -116,7 +116,7 @@ type modelRequest struct {
 }
 
 // generateRequests simulates one Prometheus replica with up to three shards. It has an outage until
-// the given second, and then sends its backlog. Its shards stay within a minute of scrapes.
+// the given second, and then sends its backlog. Its shards stay within two minutes of scrapes.
 func generateRequests(random *rand.Rand, all []*modelSeries, replica int, epoch time.Time, outageEnd int) (requests []modelRequest) {
 	type sample struct {
 		second, shard int
@@ -140,8 +140,8 @@ func generateRequests(random *rand.Rand, all []*modelSeries, replica int, epoch 
 	}
 	slices.SortStableFunc(wal, func(a, b sample) int { return cmp.Compare(a.second, b.second) })
 
-	outageStart := random.IntN(2) * random.IntN(outageEnd+1)
-	for now, unsent := time.Duration(0), len(wal); unsent > 0; now += time.Duration(random.IntN(1500)) * time.Millisecond {
+	outageStart := random.IntN(4) / 3 * random.IntN(outageEnd+1)
+	for now, unsent := time.Duration(0), len(wal); unsent > 0; now += time.Millisecond << random.IntN(13) {
 		second := int(now / time.Second)
 		if outageStart <= second && second < outageEnd {
 			continue
@@ -150,7 +150,7 @@ func generateRequests(random *rand.Rand, all []*modelSeries, replica int, epoch 
 		readUntil := second
 		for _, q := range append(slices.Clone(queues), wal) {
 			if len(q) > 0 {
-				readUntil = min(readUntil, q[0].second+59)
+				readUntil = min(readUntil, q[0].second+119)
 			}
 		}
 		for ; len(wal) > 0 && wal[0].second <= readUntil; wal = wal[1:] {
@@ -174,7 +174,7 @@ func generateRequests(random *rand.Rand, all []*modelSeries, replica int, epoch 
 // overtake each other. With odd seeds, the leader is killed too. Each series must count all values from a first scrape
 // of its target up to a last one, and no others.
 func TestReplicas_CountEachValueOnceAfterBacklogs(t *testing.T) {
-	for seed := range uint64(testenv.Rounds(4, 300)) {
+	for seed := range uint64(testenv.Rounds(4, 200)) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runReplicaModel(t, seed) })
 		})
@@ -189,14 +189,17 @@ func runReplicaModel(t *testing.T, seed uint64) {
 	interval := 15 << random.IntN(3)
 	changesLeader := seed%2 == 1
 	var all []*modelSeries
-	for target := range 8 {
+	for target := range 12 {
 		all = append(all, generateTarget(random, fmt.Sprint("t", target), interval, changesLeader)...)
 	}
 
 	epoch := time.Now().Truncate(time.Second)
 	var requests []modelRequest
 	for replica := range 2 {
-		outageEnd := []int{0, random.IntN(700), 700, 700}[random.IntN(4)]
+		outageEnd := 700
+		if seed%4 == 3 {
+			outageEnd = random.IntN(2) * random.IntN(700)
+		}
 		requests = append(requests, generateRequests(random, all, replica, epoch, outageEnd)...)
 	}
 	slices.SortStableFunc(requests, func(a, b modelRequest) int { return cmp.Compare(a.sentAt, b.sentAt) })
