@@ -25,16 +25,33 @@ func newFormulaEscaper(delimiter byte) formulaEscaper {
 	return formulaEscaper{regexp.MustCompile(fmt.Sprintf(`(^|[,;|\t\r\n\x%02x])[" \x{feff}]*('*[-+=@])`, cmp.Or(delimiter, ',')))}
 }
 
-// harmlessCellPattern matches a negative number or a lone hyphen, which stay as they are.
-var harmlessCellPattern = lazy.Regexp(`^-([\d.,]+([eE]-?\d+)?)?"? *(\n|$)`)
+// harmlessNumber matches a negative number or a lone hyphen, which stay as they are.
+const harmlessNumber = `^-([\d.,]+([eE]-?\d+)?)?`
+
+var (
+	harmlessCellPattern   = lazy.Regexp(harmlessNumber + `"? *(\n|$)`)
+	harmlessQuotedPattern = lazy.Regexp(harmlessNumber + `"`)
+)
+
+// isHarmless reports whether the cell at the start of text is a harmless number.
+func isHarmless(text, separator string, isQuoted bool) bool {
+	if !isQuoted {
+		cell, _, _ := strings.Cut(text, separator)
+		return harmlessCellPattern().MatchString(cell)
+	}
+
+	// The cell continues after a separator or newline, and also after a quote that neither of them follows.
+	cell := harmlessQuotedPattern().FindString(text)
+	rest := text[len(cell):]
+	return cell != "" && (rest == "" || rest[0] == '\n' || strings.HasPrefix(rest, separator))
+}
 
 func (e formulaEscaper) escape(text string) string {
 	var out strings.Builder
 	done := 0
 	for _, m := range e.formulaStart.FindAllStringSubmatchIndex(text, -1) {
-		separator, cell := text[m[2]:m[3]], text[m[4]:]
-		cell, _, _ = strings.Cut(cell, cmp.Or(separator, "\n"))
-		if harmlessCellPattern().MatchString(cell) {
+		separator := cmp.Or(text[m[2]:m[3]], "\n")
+		if isHarmless(text[m[4]:], separator, strings.Contains(text[m[3]:m[4]], `"`)) {
 			continue
 		}
 

@@ -37,6 +37,19 @@ func TestFormulaEscaper_LeavesNoFormulaAndIsReversible(t *testing.T) {
 	})
 }
 
+func TestFormulaEscaper_ReadsAQuotedCellToItsEnd(t *testing.T) {
+	for text, want := range map[string]string{
+		`a,"-1,2+B1"`:   `a,"'-1,2+B1"`,
+		"a,\"-1\nB1\"":  "a,\"'-1\nB1\"",
+		`a,"-1""&B1"`:   `a,"'-1""&B1"`,
+		`a,"-1,5","-2"`: `a,"-1,5","-2"`,
+	} {
+		if got := newFormulaEscaper(',').escape(text); got != want {
+			t.Errorf("escape(%q) = %q, want %q", text, got, want)
+		}
+	}
+}
+
 func TestRead_EscapedRejectedRowsKeepTheirValues(t *testing.T) {
 	f := func(text, wantInFile string, o Options) {
 		t.Helper()
