@@ -94,7 +94,8 @@ type comparison struct {
 	ownMetrics  []uint64 // sorted hashes
 	ownLabels   LabelHashes
 
-	// Each scope is compared on its own, because further label sets can hide a repeat.
+	// Each scope is compared on its own, because further label sets can hide a repeat. It shares the nodes of the
+	// previous scope until it has a stored metric of its own.
 	nodesByScope [scopeCount][]*overlap.Node
 	hasScope     [scopeCount]bool // a stored metric has this as its narrowest scope
 
@@ -140,8 +141,9 @@ func newComparison(req *dmtv1.CompareLoadRequest) (*comparison, error) {
 			return nil, invalid("nodes", fmt.Sprintf("%.80q is listed twice", name))
 		}
 		c.indexByNode[name] = i
+		node := overlap.NewNode(name, added[name], known[name])
 		for s := range scopeCount {
-			c.nodesByScope[s] = append(c.nodesByScope[s], overlap.NewNode(name, added[name], known[name]))
+			c.nodesByScope[s] = append(c.nodesByScope[s], node)
 		}
 		delete(added, name)
 	}
@@ -171,16 +173,38 @@ func (c *comparison) addStored(b *dmtv1.BucketSketch) error {
 	if b.GetMetric() != c.lastMetric || c.lastMetric == "" { // sources sort by metric
 		c.lastMetric = b.GetMetric()
 		c.lastScope = c.scopeOf(c.lastMetric)
-		c.hasScope[c.lastScope] = true
+		c.beginScope(c.lastScope)
 	}
 
 	for s := c.lastScope; s < scopeCount; s++ {
-		c.storedBins += c.nodesByScope[s][i].AddStored(overlap.Bucket{Span: spanOf(b), Sketch: &c.decoded})
+		if c.hasScope[s] {
+			c.storedBins += c.nodesByScope[s][i].AddStored(overlap.Bucket{Span: spanOf(b), Sketch: &c.decoded})
+		}
 	}
 	if c.storedBins > maxStoredBins {
 		return invalid("added", "meets too many stored values for one comparison: load a shorter time")
 	}
 	return nil
+}
+
+// beginScope gives a scope its own nodes, unless it has them.
+func (c *comparison) beginScope(s scope) {
+	if c.hasScope[s] {
+		return
+	}
+	c.hasScope[s] = true
+
+	nodes := make([]*overlap.Node, len(c.nodesByScope[s]))
+	for i, shared := range c.nodesByScope[s] {
+		var bins int
+		nodes[i], bins = shared.Clone()
+		c.storedBins += bins
+	}
+
+	c.nodesByScope[s] = nodes
+	for wider := s + 1; wider < scopeCount && !c.hasScope[wider]; wider++ {
+		c.nodesByScope[wider] = nodes
+	}
 }
 
 // scopeOf returns the narrowest scope of a stored metric.

@@ -84,3 +84,33 @@ func FuzzAnswer(f *testing.F) {
 		}
 	})
 }
+
+// The stored metrics of the three scopes may come in any order. Each scope must include the narrower ones, and no other.
+func TestAnswer_ComparesEachScopeWithItsOwnValues(t *testing.T) {
+	const own, compatible, other = `m{a="1"}`, `m{a="1",b="2"}`, `m{a="2"}`
+	req := validRequest()
+	req.MetricHashes, req.LabelHashes = []uint64{HashMetric(own)}, HashLabels(map[string]bool{own: true})
+
+	for _, metrics := range [][]string{
+		{own, compatible, other}, {own, other, compatible}, {compatible, own, other},
+		{compatible, other, own}, {other, own, compatible}, {other, compatible, own},
+	} {
+		c, err := newComparison(req)
+		for _, metric := range metrics {
+			b := validRequest().GetAdded()[0]
+			values := new(sketch.Sketch)
+			values.AddInt(map[string]int64{own: 1, compatible: 2, other: 3}[metric])
+			b.Metric, b.Sketch = metric, BucketToProto("a", overlap.Bucket{Sketch: values}).GetSketch()
+			err = errors.Join(err, c.addStored(b))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		for s, nodes := range c.nodesByScope {
+			if _, bins := nodes[0].Clone(); bins != s+1 {
+				t.Errorf("after %q, scope %d has %d distinct values, want %d", metrics, s, bins, s+1)
+			}
+		}
+	}
+}

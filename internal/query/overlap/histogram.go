@@ -16,17 +16,19 @@ type histogram struct {
 	isInexact      bool // min and max need not be values
 }
 
-type bin struct {
-	sign  int8
-	index int32
-}
+// bin is an index times four, plus 1 for positive values and 2 for negative ones. A map finds a number faster than a struct.
+type bin int64
 
 func binOf(value float64, scale int) bin {
 	if value == 0 {
-		return bin{}
+		return 0
 	}
-	index := math.Ceil(math.Ldexp(math.Log2(math.Abs(value)), scale))
-	return bin{int8(math.Copysign(1, value)), int32(index)}
+
+	index := bin(math.Ceil(math.Ldexp(math.Log2(math.Abs(value)), scale)))
+	if value < 0 {
+		return 4*index + 2
+	}
+	return 4*index + 1
 }
 
 func newHistogram(s *sketch.Sketch, scale int) histogram {
@@ -80,7 +82,7 @@ func (h *histogram) subtract(o histogram) {
 	}
 }
 
-// sum merges histograms. The result must not be modified.
+// sum merges histograms. The result may share its bins with a part.
 func sum(parts []histogram) (h histogram) {
 	if len(parts) == 1 {
 		return parts[0]

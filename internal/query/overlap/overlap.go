@@ -129,6 +129,8 @@ type Node struct {
 	stored map[window.Span]*sketch.Sketch
 
 	before, after tally // the stored buckets next to those with new values
+
+	pairs []pair // the result of pairBuckets, until stored values are added
 }
 
 // tally is the number of values in a span.
@@ -182,6 +184,7 @@ func (n *Node) AddStored(b Bucket) (newBins int) {
 		return 0
 	}
 
+	n.pairs = nil
 	span := Hull(b.Span, n.added[i].Span)
 	if n.stored[span] == nil {
 		n.stored[span] = new(sketch.Sketch)
@@ -189,6 +192,17 @@ func (n *Node) AddStored(b Bucket) (newBins int) {
 	before := n.stored[span].NumBins()
 	n.stored[span].Merge(b.Sketch)
 	return n.stored[span].NumBins() - before
+}
+
+// Clone returns a copy of the comparison so far, and the number of bins in its stored values.
+func (n *Node) Clone() (_ *Node, bins int) {
+	c := *n
+	c.stored = make(map[window.Span]*sketch.Sketch, len(n.stored))
+	for span, s := range n.stored {
+		c.stored[span] = s.Clone()
+		bins += s.NumBins()
+	}
+	return &c, bins
 }
 
 // Hull returns the shortest span that includes a and b. It ignores an empty one.
@@ -323,10 +337,10 @@ type pair struct {
 	parts         []histogram // the new values by time, if they are finer than the stored ones
 }
 
-// pairBuckets returns the buckets that have new values, in time order.
-func (n *Node) pairBuckets() (pairs []pair) {
-	if len(n.stored) == 0 {
-		return nil
+// pairBuckets returns the buckets that have new values, in time order. The result must not be modified.
+func (n *Node) pairBuckets() []pair {
+	if len(n.stored) == 0 || n.pairs != nil {
+		return n.pairs
 	}
 
 	type side int
@@ -363,25 +377,26 @@ func (n *Node) pairBuckets() (pairs []pair) {
 
 	for len(items) > 0 {
 		p := pair{span: items[0].Span}
-		var knownValues histogram
+		var storedParts, knownParts []histogram
 		for ; len(items) > 0 && items[0].Span.From < p.span.To; items = items[1:] {
 			p.span = Hull(p.span, items[0].Span)
 			h := newHistogram(items[0].Sketch, scale)
 			switch items[0].side {
 			case stored:
-				p.stored.add(h)
+				storedParts = append(storedParts, h)
 			case added:
 				p.parts = append(p.parts, h)
 			case known:
-				knownValues.add(h)
+				knownParts = append(knownParts, h)
 			}
 		}
 
-		p.stored.subtract(knownValues)
 		if len(p.parts) > 0 {
 			p.added = sum(p.parts)
-			pairs = append(pairs, p)
+			p.stored = sum(storedParts)
+			p.stored.subtract(sum(knownParts))
+			n.pairs = append(n.pairs, p)
 		}
 	}
-	return pairs
+	return n.pairs
 }
