@@ -207,6 +207,10 @@ func (d formatDetector) detectDialect(top []byte, whole bool, requested byte) (f
 		if fallback && mostFields > 1 {
 			break
 		}
+		if mostFields > 1 && bytes.IndexByte(top, delimiter) < 0 {
+			continue // its single column would lose, after a slow search for a time in every row
+		}
+
 		dia := dialect{delimiter: delimiter, quoteMode: d.Quotes}
 		rows := readSample(top, whole, dia)
 		if fallback && !d.hasNoTimeColumn && d.TimeColumn == "" && !isMissingColumnError(bestErr) &&
