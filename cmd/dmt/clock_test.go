@@ -20,7 +20,7 @@ import (
 
 // startSkewedServer starts a one-member cluster whose wall clock is ahead by the duration stored in
 // ahead.
-func startSkewedServer(t *testing.T) (addr string, ahead *atomic.Int64) {
+func startSkewedServer(t testing.TB) (addr string, ahead *atomic.Int64) {
 	t.Helper()
 	ahead = new(atomic.Int64)
 	srv, err := server.Start(t.Context(), server.Options{Listen: "127.0.0.1:0", Raft: raftfsm.Options{
@@ -42,7 +42,7 @@ func startSkewedServer(t *testing.T) (addr string, ahead *atomic.Int64) {
 }
 
 // runAt runs one command against addr and returns its exit code and output.
-func runAt(t *testing.T, addr string, s cli.Streams, args ...string) (code int, out, stderr string) {
+func runAt(t testing.TB, addr string, s cli.Streams, args ...string) (code int, out, stderr string) {
 	t.Helper()
 	var o, e bytes.Buffer
 	s.Out, s.Err = &o, &e

@@ -40,10 +40,15 @@ func newBar(s Streams, description string, total int64, showsBytes bool) *Bar {
 // Write advances the bar by len(p). It never fails, because a drawing error should not abort the
 // command.
 func (b *Bar) Write(p []byte) (int, error) {
-	if b.bar != nil {
-		_ = b.bar.Add(len(p))
-	}
+	b.Add(len(p))
 	return len(p), nil
+}
+
+// Add advances the bar by n bytes or steps.
+func (b *Bar) Add(n int) {
+	if b.bar != nil {
+		_ = b.bar.Add(n) // drawing errors are ignored, as in Write
+	}
 }
 
 // Set moves the bar to a number of finished steps.

@@ -3,7 +3,6 @@ package load
 import (
 	"context"
 	"errors"
-	"io"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -39,7 +38,7 @@ func (l *loader) adoptEarlierLoads(ctx context.Context, f *loadFile, plan loadPl
 
 	// An interrupted load can be finished only with its own rows.
 	counted := l.stats.Counted
-	record, err := l.sendPlannedRows(ctx, other, earlier, func(loadRecord) error { return nil }, io.Discard, bar.Above())
+	record, err := l.sendPlannedRows(ctx, other, earlier, func(loadRecord) error { return nil }, noBar, bar.Above())
 	l.reportRefusedRows(other, tiers.Base(), say)
 	if err == nil {
 		record.isAdopted = true
@@ -92,7 +91,7 @@ func (l *loader) findFurthestReading(ctx context.Context, f *loadFile) (furthest
 // beginsInRangeOf reports whether the first row of another reading lies in the time range of f. That reading may
 // take its times from another column, or in another zone.
 func (l *loader) beginsInRangeOf(other, f *loadFile) bool {
-	rows, err := l.openRowStream(other, io.Discard)
+	rows, err := l.openRowStream(other, noBar)
 	if err != nil {
 		return false
 	}
@@ -122,7 +121,7 @@ func (l *loader) markLinesAsSent(ctx context.Context, f *loadFile, lastLine int,
 
 // hashRowsUpToLine returns the number and the content hash of the rows of f that begin on or before a line.
 func (l *loader) hashRowsUpToLine(f *loadFile, line int) (count int, content [16]byte, err error) {
-	rows, err := l.openRowStream(f, io.Discard)
+	rows, err := l.openRowStream(f, noBar)
 	if err != nil {
 		return 0, content, err
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/query/overlap"
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // The IDs of a load outlive a delete of its values. So a load looks for the rows that it is about to skip. If the
@@ -167,17 +166,28 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 	if err != nil {
 		return c, err
 	}
-	eachEarlierRow := func(visit func(*datafile.Row)) error {
-		return l.eachRow(ctx, f, func(r *datafile.Row, isNew bool) {
-			if !isNew && r.Line != f.plan.lineLoadedWithoutNewline && isKept(r) {
-				visit(r)
-			}
-		})
+
+	valuesByNode := make(map[nodeKey]*nodeValues)
+	empty := overlap.Series{Widths: widthsOf(tiers), MaxBins: maxCensusBins / len(f.rows.spans)}
+	err = l.eachRow(ctx, f, func(r *datafile.Row, isNew bool) {
+		if isNew || r.Line == f.plan.lineLoadedWithoutNewline || !isKept(r) {
+			return
+		}
+
+		values := valuesByNode[keyOf(r)]
+		if values == nil {
+			values = &nodeValues{added: rowValues{Series: empty, metrics: make(map[string]bool)}}
+			valuesByNode[keyOf(r)] = values
+		}
+		values.added.addRow(l.metricOf(r), r)
+	})
+	if err != nil {
+		return census{}, err
 	}
 
 	spans := make(spanByNode)
-	if err := eachEarlierRow(func(r *datafile.Row) { spans.extend(keyOf(r), spanOf(r)) }); err != nil {
-		return census{}, err
+	for key, values := range valuesByNode {
+		spans[key] = values.added.span
 	}
 	stored, err := l.fetchStoredTimes(ctx, spans)
 	if err != nil {
@@ -185,28 +195,6 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 	}
 	if len(stored) == 0 {
 		return census{lacksSome: len(spans) > 0}, nil
-	}
-
-	valuesByNode := make(map[nodeKey]*nodeValues)
-	for key := range spans {
-		series := overlap.Series{Widths: widthsOf(tiers), MaxBins: maxCensusBins / len(spans)}
-		valuesByNode[key] = &nodeValues{added: rowValues{Series: series, metrics: make(map[string]bool)}}
-	}
-	err = eachEarlierRow(func(r *datafile.Row) {
-		values := &valuesByNode[keyOf(r)].added
-		if len(values.metrics) <= maxListedMetrics {
-			values.metrics[l.metricOf(r)] = true
-		}
-		values.Add(spanOf(r), func(s *sketch.Sketch) {
-			if r.Exported != nil {
-				s.Merge(r.Exported.Sketch)
-			} else {
-				addRowToSketch(s, *r)
-			}
-		})
-	})
-	if err != nil {
-		return census{}, err
 	}
 
 	for _, keys := range spans.groupByName() {

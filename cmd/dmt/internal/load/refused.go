@@ -6,7 +6,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"maps"
 	"os"
@@ -97,7 +96,7 @@ func explainRejection(reason string) string {
 
 // saveRefusedValues writes a new file of refused values, and returns its name.
 func (l *loader) saveRefusedValues(f *loadFile, base window.Width) (name string, err error) {
-	rows, err := l.openRowStream(f, io.Discard)
+	rows, err := l.openRowStream(f, noBar)
 	if err != nil {
 		return "", err
 	}

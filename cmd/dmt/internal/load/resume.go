@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash"
-	"io"
 	"math"
 	"slices"
 
@@ -216,7 +215,7 @@ func (l *loader) searchBlocks(ctx context.Context, f *loadFile, blocks []int) (*
 	// That load ends in the last of the blocks, unless a later one was interrupted. Each round reads
 	// the file again, so the rounds grow quickly.
 	for count := 1; ; count *= 8 {
-		rows, err := l.openRowStream(f, io.Discard)
+		rows, err := l.openRowStream(f, noBar)
 		if err != nil {
 			return nil, err
 		}

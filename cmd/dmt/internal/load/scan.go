@@ -91,6 +91,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 	f.metricNames = make(map[string]bool)
 	sum, keptNode := newContentHash(l.metric), ""
 	lastLine := 0
+	cached := cacheWriter{cache: &l.cache}
 	for ctx.Err() == nil {
 		r, err := rows.Read()
 		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
@@ -105,6 +106,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 			continue
 		case errors.Is(err, io.EOF):
 			f.contentID = sum.id()
+			f.cachedChunks = cached.finish()
 			f.zeroCountRows = rows.ZeroCountRows()
 			return rows.DescribeFormat() + keptNode, rows.Warnings(), nil
 		case err != nil:
@@ -136,6 +138,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		f.hasMetricPerRow = r.Metric != "" || r.Exported != nil
 		if r.Exported != nil {
 			f.metricNames[window.Metric(r.Exported.Metric).Name()] = true
+		} else {
+			cached.add(&r)
 		}
 		f.earliestTime, f.latestTime = min(f.earliestTime, r.Unix), max(f.latestTime, r.Unix)
 		if r.Unix < oldest {
