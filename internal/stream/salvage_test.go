@@ -203,7 +203,9 @@ func TestSalvage_Verdicts(t *testing.T) {
 // A backup holds a jump of 900,000 values, which the lost log has confirmed. Any leader of the restored cluster may
 // settle it too.
 func TestSalvage_CountsHeldValuesOnce(t *testing.T) {
-	recheck := func(seconds float64) Point { return Point{At: at(seconds), Cumulative: true, Replica: 1, Recheck: true} }
+	recheck := func(seconds float64) Point {
+		return Point{At: at(seconds), Cumulative: true, Replica: 1, Recheck: true}
+	}
 	afterJump := func(points ...Point) []byte {
 		s := newFakeStore(t)
 		s.storesSeries = true
