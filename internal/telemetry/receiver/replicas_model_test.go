@@ -45,7 +45,8 @@ func (m *modelSeries) bounds() (least, most uint64) {
 		last[replica] = m.countAt(scrapes[len(scrapes)-2])
 
 		appeared[replica] = first[replica]
-		if i, _ := slices.BinarySearch(scrapes, m.bornAt); m.mayLoseFirstPoint {
+		if m.mayLoseFirstPoint {
+			i, _ := slices.BinarySearch(scrapes, m.bornAt)
 			appeared[replica] = m.countAt(scrapes[i])
 		}
 	}
