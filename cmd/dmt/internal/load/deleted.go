@@ -189,13 +189,6 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 	for key, values := range valuesByNode {
 		spans[key] = values.added.span
 	}
-	stored, err := l.fetchStoredTimes(ctx, spans)
-	if err != nil {
-		return census{}, err
-	}
-	if len(stored) == 0 {
-		return census{lacksSome: len(spans) > 0}, nil
-	}
 
 	for _, keys := range spans.groupByName() {
 		for len(keys) > 0 {
@@ -207,7 +200,8 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 
 			res, err := l.callCompareLoad(ctx, req)
 			if errors.Is(err, errTooOld) {
-				return census{mayHaveSome: true, lacksSome: len(stored) < len(spans)}, nil
+				stored, err := l.fetchStoredTimes(ctx, spans)
+				return census{mayHaveSome: len(stored) > 0, lacksSome: len(stored) < len(spans)}, err
 			}
 			if err != nil {
 				return census{}, err
