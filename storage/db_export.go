@@ -20,6 +20,19 @@ import (
 //
 // grid is as in federation.Options.Grid.
 func (db *DB) Sketches(ctx context.Context, q window.Query, grid federation.Grid, onPart func([]Row) error) (index uint64, err error) {
+	return db.exportSketches(ctx, q, grid, 0, onPart)
+}
+
+// MergedSketches is Sketches for a caller that needs no finer buckets than those of a width. It merges finer rows into the
+// widest tier that divides the width. Such a row has only the values within the window, and a bucket may have several.
+func (db *DB) MergedSketches(ctx context.Context, q window.Query, width window.Width, onPart func([]Row) error) error {
+	_, err := db.exportSketches(ctx, q, federation.Grid{}, width, onPart)
+	return err
+}
+
+func (db *DB) exportSketches(
+	ctx context.Context, q window.Query, grid federation.Grid, mergedTo window.Width, onPart func([]Row) error,
+) (index uint64, err error) {
 	if err := checkExportWindow(q); err != nil {
 		return 0, err
 	}
@@ -34,7 +47,7 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, grid federation.Grid
 			release := s.pin(p.view, 0, pinnedExportError{})
 			defer release()
 
-			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: s.send, lastSentAt: time.Now()}
+			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: s.send, mergedTo: mergedTo, lastSentAt: time.Now()}
 			defer accpool.Put(e.acc)
 			index = p.index
 			return e.run(p)

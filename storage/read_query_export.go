@@ -119,7 +119,8 @@ func (m *metric) newRow(node string, b window.Bucket, sketch []byte) Row {
 // sketchExporter holds the state of one call of Sketches.
 type sketchExporter struct {
 	rowMerger
-	send sendFunc[[]Row]
+	send     sendFunc[[]Row]
+	mergedTo window.Width // see DB.MergedSketches
 
 	pendingRows  []Row
 	pendingBytes int // total size of the sketches in pendingRows
@@ -140,6 +141,12 @@ func (e *sketchExporter) run(p *planner) error {
 	grid, span := plan.grid, plan.span
 	if q := &p.query; q.Align == window.Strict && !q.Span.Aligned(p.cluster.Tiers.Base()) {
 		return alignmentError(grid, q.Span, span, q.Zone)
+	}
+
+	for i, tier := range p.cluster.Tiers {
+		if e.mergedTo > 0 && e.mergedTo%tier.Width == 0 {
+			grid.minLogicalTier = i
+		}
 	}
 
 	groups, err := p.groupByMetric(sourceRequest{span: span, nodes: p.nodeFilter.listedSet})

@@ -13,6 +13,8 @@ type rowGrid struct {
 	finestTierFinder
 	// For each tier, the file has the rows from droppedUntil to rolledUpUntil.
 	droppedUntil, rolledUpUntil []int64
+	// minLogicalTier makes logicalRuns use that tier in place of the finer ones.
+	minLogicalTier int
 }
 
 // newRowGrid returns the grid of the view's selection. Only fleet rows have low-resolution spans.
@@ -21,7 +23,7 @@ func (v *view) newRowGrid(kind rowKind, lowResolution []rows.LowResolutionSpan) 
 	if v.selection != nil {
 		finder.coarseSpans = v.snapshotState.coarseSpans.forName(v.selection.selector.Name())
 	}
-	return &rowGrid{finder, v.fileState.rowDropCutoffs(kind), v.fileState.rolledUpUntil}
+	return &rowGrid{finestTierFinder: finder, droppedUntil: v.fileState.rowDropCutoffs(kind), rolledUpUntil: v.fileState.rolledUpUntil}
 }
 
 // cover returns the fewest stored buckets that make up each of the ascending, aligned spans.
@@ -59,8 +61,9 @@ func (g *rowGrid) appendCover(runs []window.Run, span window.Span, tooWide func(
 func (g *rowGrid) logicalRuns(span window.Span) iter.Seq2[window.Run, []window.Run] {
 	return func(yield func(window.Run, []window.Run) bool) {
 		for _, r := range g.tierSpans() {
-			run := window.Run{Width: g.tiers[r.tier].Width, Span: r.span.Intersect(span)}
-			rolledUp := g.rolledUpUntil[:min(r.tier+1, len(g.rolledUpUntil))]
+			tier := max(r.tier, g.minLogicalTier)
+			run := window.Run{Width: g.tiers[tier].Width, Span: r.span.Intersect(span)}
+			rolledUp := g.rolledUpUntil[:min(tier+1, len(g.rolledUpUntil))]
 			if !run.Span.Empty() && !yield(run, g.tiers.CoverKept(run.Span, rolledUp, r.effectiveCutoffs(g.droppedUntil))) {
 				return
 			}

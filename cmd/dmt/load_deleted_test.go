@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
@@ -92,6 +93,31 @@ func TestLoad_RefusesAPartlyDeletedFile(t *testing.T) {
 	to, _, _ := strings.Cut(a[210], ",")
 	o.run("delete", "m", "--node", "a", "--from", from, "--to", to, "--yes")
 	o.load("m", 0, "lacks some of the rows", grown)
+}
+
+// The many nodes of this file are searched in wide buckets, which the values of an earlier file share.
+func TestLoad_FindsADeleteInWideBuckets(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := overlapTest{t: t, addr: addr}
+	var earlier, rows []string
+	for node := range uint64(40) {
+		all := randomRows(fmt.Sprint("n", node), time.Hour, node)
+		earlier, rows = append(earlier, all[:100]...), append(rows, all[100:]...)
+	}
+	file := o.file(rows)
+
+	o.load("m", len(earlier), "", o.file(earlier))
+	o.load("m", len(rows), "", file)
+	o.load("m", 0, "", file)
+
+	from, _, _ := strings.Cut(rows[0], ",")
+	to, _, _ := strings.Cut(rows[10], ",")
+	o.run("delete", "m", "--node", "n0", "--from", from, "--to", to, "--yes")
+	o.load("m", 0, "lacks some of the rows", file)
+
+	o.run("delete", "m", "--from", from, "--yes")
+	o.load("m", len(rows), "", file)
 }
 
 func TestLoad_OtherValuesDoNotPassForDeletedOnes(t *testing.T) {

@@ -28,7 +28,7 @@ func (s *Server) CompareLoad(ctx context.Context, req *dmtv1.CompareLoadRequest)
 	res, err := loadcheck.Answer(req, func(q window.Query, yield func(*dmtv1.BucketSketch) error) error {
 		// Quarantined values count again after a release.
 		for _, q.Quarantined = range []bool{false, true} {
-			_, err := s.reader.Sketches(ctx, q, time.Now(), func(rows []storage.Row) error {
+			err := s.reader.MergedSketches(ctx, q, window.Width(req.GetMergeToS()), time.Now(), func(rows []storage.Row) error {
 				for _, b := range sketchesToProto(rows) {
 					if err := yield(b); err != nil {
 						return err

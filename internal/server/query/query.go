@@ -309,6 +309,18 @@ func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, se
 	return end, err
 }
 
+// MergedSketches is Sketches with the rows of storage.DB.MergedSketches.
+func (r *Reader) MergedSketches(ctx context.Context, q window.Query, width window.Width, now time.Time, send func([]storage.Row) error) error {
+	r.resolveOldSpellings(ctx, &q, now)
+	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) error {
+		if err := r.catchUpFor(ctx, q); err != nil {
+			return err
+		}
+		return r.raftNode.Store().MergedSketches(ctx, q, width, send)
+	}
+	return runStreamingQuery(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
+}
+
 // RankNodes returns the nodes that shift the median of all nodes the most. The greater of q.Top and minTop limits
 // their number.
 func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (evaluate.Ranking, error) {

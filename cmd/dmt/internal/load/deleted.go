@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"math"
 	"path"
 	"slices"
 	"time"
@@ -197,6 +198,13 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 			// The adjacent buckets have other values.
 			exact := l.newCompareRequest(keys[:len(req.GetNodes())], spans)
 			req.From, req.To = exact.GetFrom(), exact.GetTo()
+
+			// A large file has wide buckets, of which the member has far fewer to read. Each width divides the next.
+			finest := window.Width(math.MaxUint32)
+			for _, key := range keys[:len(req.GetNodes())] {
+				finest = min(finest, valuesByNode[key].added.Widths[0])
+			}
+			req.MergeToS = uint32(finest)
 
 			res, err := l.callCompareLoad(ctx, req)
 			if errors.Is(err, errTooOld) {

@@ -6265,7 +6265,10 @@ type CompareLoadRequest struct {
 	MetricHashes []uint64 `protobuf:"fixed64,7,rep,packed,name=metric_hashes,json=metricHashes,proto3" json:"metric_hashes,omitempty"`
 	// The labels that all those metrics have, hashed in the same way: each NAME, and NAME=VALUE for each
 	// of its values. A stored metric with another value is another series, and needs stronger evidence.
-	LabelHashes   []uint64 `protobuf:"fixed64,8,rep,packed,name=label_hashes,json=labelHashes,proto3" json:"label_hashes,omitempty"`
+	LabelHashes []uint64 `protobuf:"fixed64,8,rep,packed,name=label_hashes,json=labelHashes,proto3" json:"label_hashes,omitempty"`
+	// Allows the member to merge stored buckets up to this width, which is faster. If the added buckets
+	// are aligned to it, may_have_added and has_all_added stay the same. The other results may not.
+	MergeToS      uint32 `protobuf:"varint,9,opt,name=merge_to_s,json=mergeToS,proto3" json:"merge_to_s,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6354,6 +6357,13 @@ func (x *CompareLoadRequest) GetLabelHashes() []uint64 {
 		return x.LabelHashes
 	}
 	return nil
+}
+
+func (x *CompareLoadRequest) GetMergeToS() uint32 {
+	if x != nil {
+		return x.MergeToS
+	}
+	return 0
 }
 
 type CompareLoadResponse struct {
@@ -16571,7 +16581,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x17\n" +
 	"\awidth_s\x18\x04 \x01(\rR\x06widthS\x12\x16\n" +
-	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\x82\x02\n" +
+	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xa0\x02\n" +
 	"\x12CompareLoadRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
@@ -16580,7 +16590,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05added\x18\x05 \x03(\v2\x14.dmt.v1.BucketSketchR\x05added\x12*\n" +
 	"\x05known\x18\x06 \x03(\v2\x14.dmt.v1.BucketSketchR\x05known\x12#\n" +
 	"\rmetric_hashes\x18\a \x03(\x06R\fmetricHashes\x12!\n" +
-	"\flabel_hashes\x18\b \x03(\x06R\vlabelHashes\"\xa3\x03\n" +
+	"\flabel_hashes\x18\b \x03(\x06R\vlabelHashes\x12\x1c\n" +
+	"\n" +
+	"merge_to_s\x18\t \x01(\rR\bmergeToS\"\xa3\x03\n" +
 	"\x13CompareLoadResponse\x12&\n" +
 	"\x0fmay_have_values\x18\x01 \x01(\bR\rmayHaveValues\x12(\n" +
 	"\x06stored\x18\x02 \x03(\v2\x10.dmt.v1.NodeSpanR\x06stored\x12\x16\n" +
