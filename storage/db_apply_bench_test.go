@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // BenchmarkIngest measures a member's CPU time per sketch, from the log entry to the rows of all
@@ -42,12 +44,12 @@ func BenchmarkIngest(b *testing.B) {
 					if i%3 == 0 {
 						continue
 					}
-					began := cpuTime()
+					began := testenv.CPUTime()
 					for _, e := range entries {
 						mustApply(b, db, e)
 					}
 					mustFlush(b, db)
-					cpu += cpuTime() - began
+					cpu += testenv.CPUTime() - began
 					entries = entries[:0]
 				}
 				after := db.file.Stats().TxStats

@@ -27,15 +27,15 @@ func BenchmarkMarked(b *testing.B) {
 				var apply, read, flush, took time.Duration
 				var written int64
 				send := func(list []Marked, keys []MarkKey) {
-					began := cpuTime()
+					began := testenv.CPUTime()
 					marksOf(b, db, keys...)
-					read += cpuTime() - began
-					began = cpuTime()
+					read += testenv.CPUTime() - began
+					began = testenv.CPUTime()
 					index++
 					if out := mustApply(b, db, marked(index, 2000, list...)); out[0].Status != Applied {
 						b.Fatal(out[0].Status)
 					}
-					apply += cpuTime() - began
+					apply += testenv.CPUTime() - began
 					marks += len(list)
 				}
 				parts := int(every / defaultFlushInterval)
@@ -61,9 +61,9 @@ func BenchmarkMarked(b *testing.B) {
 					if len(list) > 0 {
 						send(list, keys)
 					}
-					began, cpu, bytes := time.Now(), cpuTime(), testenv.BytesWritten()
+					began, cpu, bytes := time.Now(), testenv.CPUTime(), testenv.BytesWritten()
 					mustFlush(b, db)
-					took, flush, written = took+time.Since(began), flush+cpuTime()-cpu, written+testenv.BytesWritten()-bytes
+					took, flush, written = took+time.Since(began), flush+testenv.CPUTime()-cpu, written+testenv.BytesWritten()-bytes
 				}
 				for part := range parts {
 					interval(part)

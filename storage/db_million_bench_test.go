@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -41,13 +42,13 @@ func BenchmarkMillion(b *testing.B) {
 	run := func(name string, ask func() (int, error)) {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
-			began := cpuTime()
+			began := testenv.CPUTime()
 			for b.Loop() {
 				if n, err := ask(); n != nodes || err != nil {
 					b.Fatalf("%d nodes, %v", n, err)
 				}
 			}
-			b.ReportMetric((cpuTime()-began).Seconds()/float64(b.N), "cpu-s/answer")
+			b.ReportMetric((testenv.CPUTime()-began).Seconds()/float64(b.N), "cpu-s/answer")
 		})
 	}
 	run("outliers", func() (int, error) {

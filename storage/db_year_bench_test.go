@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -90,9 +91,9 @@ func BenchmarkYearOfRollouts(b *testing.B) {
 	each := func(name string, fn func(*testing.B, *rollingFleet, window.Span)) {
 		for _, f := range fleets {
 			b.Run(fmt.Sprintf("%s/day%d", name, f.day), func(b *testing.B) {
-				began := cpuTime()
+				began := testenv.CPUTime()
 				fn(b, f, window.Span{From: f.now - 3600, To: f.now})
-				b.ReportMetric(float64(cpuTime()-began)/float64(b.N), "cpu-ns/op")
+				b.ReportMetric(float64(testenv.CPUTime()-began)/float64(b.N), "cpu-ns/op")
 			})
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"os"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -45,13 +46,13 @@ func BenchmarkVerifyAgedFile(b *testing.B) {
 				b.Fatal(err)
 			}
 
-			began := cpuTime()
+			began := testenv.CPUTime()
 			for b.Loop() {
 				if _, err := VerifyFile(path); err != nil {
 					b.Fatal(err)
 				}
 			}
-			micros := float64((cpuTime() - began).Microseconds()) / float64(b.N)
+			micros := float64((testenv.CPUTime() - began).Microseconds()) / float64(b.N)
 			b.ReportMetric(micros/float64(days*perDay), "cpu-us/label-set")
 			b.ReportMetric(micros/1000/(float64(info.Size())/(1<<20)), "cpu-ms/MiB")
 		})

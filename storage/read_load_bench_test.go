@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -46,12 +47,12 @@ func BenchmarkLoadHistory(b *testing.B) {
 								Metric: "rtt", Node: names[node], Start: window.TenSeconds.Floor(start), Sketch: values[i%len(values)], Count: 1,
 							})
 						}
-						began := cpuTime()
+						began := testenv.CPUTime()
 						mustApply(b, db, batches(index+1, now*1000, x))
 						if first/perBatch%5 == 4 {
 							mustFlush(b, db)
 						}
-						cpu += cpuTime() - began
+						cpu += testenv.CPUTime() - began
 					}
 					n += rows
 					_ = db.Kill()
@@ -83,14 +84,14 @@ func BenchmarkLoadSparseHistory(b *testing.B) {
 			var size int64
 			for b.Loop() {
 				db := loadDB(b, now, window.ForeverTiers(), latestClusterFormat)
-				began := cpuTime()
+				began := testenv.CPUTime()
 				for part := range slices.Chunk(deltas, 20_000) {
 					index, _ := db.Applied()
 					mustApply(b, db, batches(index+1, now*1000, Batch{Producer: producerID(1), Seq: index, SeenMs: now * 1000, Hash: 1, Deltas: part}))
 				}
 				mustFlush(b, db)
 				mustBuild(b, db)
-				cpu += cpuTime() - began
+				cpu += testenv.CPUTime() - began
 
 				var err error
 				if size, err = writeSnapshot(db, io.Discard); err != nil {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -55,9 +56,9 @@ func BenchmarkWeekParts(b *testing.B) {
 			run := func(total *time.Duration, q window.Query) []window.Result {
 				q.Metric, q.Span, q.Zone = "latency_us", year, window.ZoneOf(zone)
 				q = checkedQuery(b, q)
-				began := cpuTime()
+				began := testenv.CPUTime()
 				a, err := db.Query(ctx, q)
-				*total += cpuTime() - began
+				*total += testenv.CPUTime() - began
 				if err != nil || len(a.Results) == 0 {
 					b.Fatalf("Query = %d results, %v", len(a.Results), err)
 				}

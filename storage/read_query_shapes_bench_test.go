@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -63,7 +64,7 @@ func benchShape(b *testing.B, db *DB, q window.Query) {
 	q = checkedQuery(b, q)
 	var a window.Answer
 	b.ReportAllocs()
-	began := cpuTime()
+	began := testenv.CPUTime()
 	for b.Loop() {
 		var err error
 		if a, err = db.Query(ctx, q); err != nil {
@@ -73,7 +74,7 @@ func benchShape(b *testing.B, db *DB, q window.Query) {
 	if len(a.Results) == 0 || a.BucketsMerged == 0 {
 		b.Fatal("the query returned nothing")
 	}
-	cpu := float64((cpuTime() - began).Nanoseconds()) / float64(b.N)
+	cpu := float64((testenv.CPUTime() - began).Nanoseconds()) / float64(b.N)
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/1e6, "ms/answer")
 	b.ReportMetric(cpu/1e6, "cpu-ms/answer")
 	b.ReportMetric(float64(a.BucketsMerged), "rows")

@@ -450,11 +450,11 @@ func BenchmarkSubtraction(b *testing.B) {
 					var spent [2]time.Duration
 					for b.Loop() {
 						for i, policy := range []subtractionPolicy{defaultSubtractionPolicy, neverSubtract} {
-							began := cpuTime()
+							began := testenv.CPUTime()
 							if _, _, err := runWithPolicy(ctx, db, req, false, policy); err != nil {
 								b.Fatal(err)
 							}
-							spent[i] += cpuTime() - began
+							spent[i] += testenv.CPUTime() - began
 						}
 					}
 					b.ReportMetric(float64(spent[0])/float64(spent[1]), "of-plain-cpu")

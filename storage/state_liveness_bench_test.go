@@ -53,12 +53,12 @@ func benchmarkLiveness(b *testing.B, fleet bool, format ClusterFormat) {
 		}
 	}
 	interval(0)
-	cpu, written := cpuTime(), testenv.BytesWritten()
+	cpu, written := testenv.CPUTime(), testenv.BytesWritten()
 	for round := 1; b.Loop(); round++ {
 		interval(round)
 	}
 	points := float64(b.N * series)
-	b.ReportMetric(float64((cpuTime()-cpu).Nanoseconds())/points, "cpu-ns/point")
+	b.ReportMetric(float64((testenv.CPUTime()-cpu).Nanoseconds())/points, "cpu-ns/point")
 	b.ReportMetric(float64(testenv.BytesWritten()-written)/points, "written-B/point")
 	b.ReportMetric(float64(logged)/float64(max(1, idle)), "logged/report")
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
 // The time for each name must not grow with the number of names.
@@ -22,9 +24,9 @@ func BenchmarkTotals_BuildNames(b *testing.B) {
 					db.add(deltas...)
 				}
 				mustFlush(b, db.DB)
-				began := cpuTime()
+				began := testenv.CPUTime()
 				mustBuild(b, db.DB)
-				took += cpuTime() - began
+				took += testenv.CPUTime() - began
 			}
 			b.ReportMetric(float64(took.Microseconds())/float64(b.N*names), "cpu-µs/name")
 		})

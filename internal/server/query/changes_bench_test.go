@@ -1,5 +1,3 @@
-//go:build unix
-
 package query
 
 import (
@@ -13,6 +11,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -127,7 +126,7 @@ func benchmarkChanges(b *testing.B, label string) {
 			var graphing, searching time.Duration
 			for b.Loop() {
 				runtime.GC()
-				began := cpuTime(b)
+				began := testenv.CPUTime()
 				for _, name := range c.names {
 					q := window.Query{Metric: window.Metric(name + "{*}"), Span: hour, Step: time.Minute, Quantiles: []float64{0.99}, Read: window.Stale}
 					q.GroupBy = []string{"job"}
@@ -135,15 +134,15 @@ func benchmarkChanges(b *testing.B, label string) {
 						b.Fatalf("Query = %d results, %v", len(a.Results), err)
 					}
 				}
-				graphing += cpuTime(b) - began
+				graphing += testenv.CPUTime() - began
 
 				runtime.GC()
-				began = cpuTime(b)
+				began = testenv.CPUTime()
 				got, err := Changes(b.Context(), r, window.ChangesQuery{Names: []string{c.pattern}, Span: hour}, r.Now(), ChangesOptions{})
 				if changed := len(got.Changes) + got.Omitted; err != nil || changed != c.changed {
 					b.Fatalf("Changes = %d changes, %v, want %d", changed, err, c.changed)
 				}
-				searching += cpuTime(b) - began
+				searching += testenv.CPUTime() - began
 			}
 
 			b.ReportMetric(1e3*searching.Seconds()/float64(b.N), "cpu-ms")

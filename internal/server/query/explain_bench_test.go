@@ -1,5 +1,3 @@
-//go:build unix
-
 package query
 
 import (
@@ -9,25 +7,17 @@ import (
 	mathrand "math/rand/v2"
 	"slices"
 	"sort"
-	"syscall"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 	"google.golang.org/protobuf/proto"
 )
-
-func cpuTime(b *testing.B) time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		b.Fatal(err)
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
 
 // BenchmarkExplain compares the CPU time of an explanation of 20,000 series with that of querying the p99 of each
 // series in both windows, with and without encoding the responses. There are two causes, and a roll-out replaces a
@@ -84,19 +74,19 @@ func BenchmarkExplain(b *testing.B) {
 			var reading, sending, explaining time.Duration
 			for b.Loop() {
 				for _, bySeries.Span = range []window.Span{q.Span, {From: start, To: start + length}} {
-					began := cpuTime(b)
+					began := testenv.CPUTime()
 					a, err := r.Query(b.Context(), bySeries, r.Now())
-					read := cpuTime(b)
+					read := testenv.CPUTime()
 					if _, encodeErr := proto.Marshal(api.AnswerToProto(a)); err != nil || encodeErr != nil || len(a.Results) != 20_000 {
 						b.Fatalf("Query = %d results, %v, %v", len(a.Results), err, encodeErr)
 					}
-					reading, sending = reading+read-began, sending+cpuTime(b)-began
+					reading, sending = reading+read-began, sending+testenv.CPUTime()-began
 				}
-				began := cpuTime(b)
+				began := testenv.CPUTime()
 				if e, err := Explain(b.Context(), r, window.ExplainQuery{Query: q}, r.Now()); err != nil || len(e.Causes) != 2 {
 					b.Fatalf("Explain = %d causes, %v, want 2", len(e.Causes), err)
 				}
-				explaining += cpuTime(b) - began
+				explaining += testenv.CPUTime() - began
 			}
 			b.ReportMetric(1e3*explaining.Seconds()/float64(b.N), "cpu-ms")
 			b.ReportMetric(explaining.Seconds()/sending.Seconds(), "x-queries")
