@@ -129,7 +129,9 @@ func ExampleClient() {
 
 // Err reports every rejected value, even if the Add method returns no error.
 func ExampleRecorder_Err() {
-	c, err := client.New([]string{"127.0.0.1:7171"}, client.Options{})
+	down, stop := startServer()
+	stop()
+	c, err := client.New([]string{down}, client.Options{})
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -198,7 +200,9 @@ func ExampleRecorderOptions_spool() {
 
 // In a very hot loop, give each goroutine its own Local.
 func ExampleLocal() {
-	c, err := client.New([]string{"127.0.0.1:7171"}, client.Options{})
+	down, stop := startServer()
+	stop()
+	c, err := client.New([]string{down}, client.Options{})
 	if err != nil {
 		log.Fatal(err)
 	}
