@@ -144,7 +144,12 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 	defer s.mu.Unlock()
 
 	for _, name := range f.Names {
-		s.notes[name] = read.notesOn(name)
+		notes := read.notesOn(name)
+		exclusions, err := parts.ExclusionsFromProto(notes.GetExclusions())
+		if err != nil {
+			return nil, err
+		}
+		s.notes[name], s.exclusions[name] = notes, exclusions
 	}
 	if len(read.omittedNames()) == 0 { // the next caller may need them
 		s.names[key] = names
@@ -215,25 +220,9 @@ func keptFromOfNotes(n *dmtv1.NameNotes) int64 {
 
 // Exclusions needs a call of Names with the name, which PromQL makes to resolve a selector.
 func (s *session) Exclusions(name string) []storage.Quarantine {
-	exclusions := s.knownNotes(name).GetExclusions()
-	return lists.Map(exclusions, func(m *dmtv1.QuarantineInfo) storage.Quarantine {
-		span := window.Span{From: window.MinTime, To: window.MaxTime}
-		if from := m.GetFrom(); from != nil {
-			span.From = from.GetSeconds()
-		}
-		if to := m.GetTo(); to != nil {
-			span.To = to.GetSeconds()
-		}
-
-		return storage.Quarantine{
-			Deletion: storage.Deletion{
-				Metric: m.GetMetric(),
-				Nodes:  m.GetNodes(),
-				Span:   span,
-			},
-			Release: m.GetRelease(),
-		}
-	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.exclusions[name]
 }
 
 func (s *session) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {

@@ -3,10 +3,14 @@ package parts
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
@@ -154,6 +158,34 @@ func filterFromProto(ctx context.Context, m *dmtv1.SeriesFilter) (storage.Filter
 		f.Labels = append(f.Labels, c)
 	}
 	return f, conditions, nil
+}
+
+func exclusionToProto(q storage.Quarantine) *dmtv1.QuarantineInfo {
+	m := &dmtv1.QuarantineInfo{Metric: q.Metric, Nodes: q.Nodes, Release: q.Release}
+	m.From, m.To = api.OpenSpanToProto(q.Span)
+	if len(q.MetricWords)+len(q.NodeWords) > 0 {
+		m.HiddenWords = q.NodeWords.Append(q.MetricWords.Append(nil))
+	}
+	return m
+}
+
+// ExclusionsFromProto converts the quarantines and recorded deletes of a name.
+func ExclusionsFromProto(messages []*dmtv1.QuarantineInfo) (list []storage.Quarantine, _ error) {
+	for _, m := range messages {
+		d := storage.Deletion{Metric: m.GetMetric(), Nodes: m.GetNodes(), Span: api.OpenSpanFromProto(m.GetFrom(), m.GetTo())}
+
+		// Without its words, a pattern would select nothing, or as an exception spare nothing.
+		if m.HiddenWords != nil {
+			r := binread.Reader{Rest: m.GetHiddenWords()}
+			d.MetricWords = erasure.ReadWords(&r)
+			d.NodeWords = erasure.ReadWords(&r)
+			if err := r.Done(); err != nil {
+				return nil, fmt.Errorf("decode the hidden words of the delete of %s: %w", d.Metric, err)
+			}
+		}
+		list = append(list, storage.Quarantine{Deletion: d, Release: m.GetRelease()})
+	}
+	return list, nil
 }
 
 func labelValues(labels []window.Label) []string {

@@ -4,8 +4,11 @@ import (
 	"errors"
 	"testing"
 
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // opaqueCondition has no form on the wire.
@@ -29,5 +32,33 @@ func TestFilterToProto_RejectsCallbacks(t *testing.T) {
 		if _, err := FilterToProto(c.filter); !errors.Is(err, c.want) {
 			t.Errorf("FilterToProto(%s) = %v, want %v", name, err, c.want)
 		}
+	}
+}
+
+// A gateway must recognise the series that an erased pattern has deleted, or it would take them from the upstream.
+func TestExclusionsFromProto_KeepsTheEffectOfAnErasedPattern(t *testing.T) {
+	original := storage.Deletion{Metric: `lat{user=~"secret-.*"}`, Nodes: []string{"web-*"}, Span: window.Span{From: 60, To: window.MaxTime}}
+	hidden := original.Hide(func(text string) string { return text })
+	sent := []*dmtv1.QuarantineInfo{
+		exclusionToProto(storage.Quarantine{Deletion: hidden}),
+		exclusionToProto(storage.Quarantine{Deletion: original, Release: true}),
+	}
+
+	received, err := ExclusionsFromProto(sent)
+	if err != nil || len(received) != 2 || received[0].Release || !received[1].Release {
+		t.Fatalf("ExclusionsFromProto = %v, %v, want a delete and a release", received, err)
+	}
+
+	texts := make(erasure.Dictionary)
+	texts.Add("secret-1", "web-1")
+	for _, q := range received {
+		if got := q.Reveal(texts); !got.Equal(original) {
+			t.Errorf("%v is revealed as %v, want %v", q.Deletion, got, original)
+		}
+	}
+
+	sent[0].HiddenWords = append(sent[0].GetHiddenWords(), 0)
+	if received, err := ExclusionsFromProto(sent); err == nil {
+		t.Errorf("ExclusionsFromProto of corrupt words = %v, want an error", received)
 	}
 }

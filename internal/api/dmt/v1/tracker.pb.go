@@ -7387,7 +7387,10 @@ type QuarantineInfo struct {
 	// When the rule stopped having any effect; absent while it is active.
 	Ended *timestamppb.Timestamp `protobuf:"bytes,10,opt,name=ended,proto3" json:"ended,omitempty"`
 	// The cluster that has the rule. Set only by a gateway.
-	Cluster       *string `protobuf:"bytes,11,opt,name=cluster,proto3,oneof" json:"cluster,omitempty"`
+	Cluster *string `protobuf:"bytes,11,opt,name=cluster,proto3,oneof" json:"cluster,omitempty"`
+	// The hashes that an erasure has put in place of the words in the patterns of a delete. Only a
+	// gateway receives them.
+	HiddenWords   []byte `protobuf:"bytes,12,opt,name=hidden_words,json=hiddenWords,proto3,oneof" json:"hidden_words,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7497,6 +7500,13 @@ func (x *QuarantineInfo) GetCluster() string {
 		return *x.Cluster
 	}
 	return ""
+}
+
+func (x *QuarantineInfo) GetHiddenWords() []byte {
+	if x != nil {
+		return x.HiddenWords
+	}
+	return nil
 }
 
 // OutliersRequest's fields have the same meaning as in QueryRequest.
@@ -16685,7 +16695,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x13QuarantinesResponse\x128\n" +
 	"\vquarantines\x18\x01 \x03(\v2\x16.dmt.v1.QuarantineInfoR\vquarantines\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\x81\x03\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xba\x03\n" +
 	"\x0eQuarantineInfo\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12.\n" +
@@ -16698,9 +16708,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05index\x18\t \x01(\x04R\x05index\x120\n" +
 	"\x05ended\x18\n" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\x05ended\x12\x1d\n" +
-	"\acluster\x18\v \x01(\tH\x00R\acluster\x88\x01\x01B\n" +
+	"\acluster\x18\v \x01(\tH\x00R\acluster\x88\x01\x01\x12&\n" +
+	"\fhidden_words\x18\f \x01(\fH\x01R\vhiddenWords\x88\x01\x01B\n" +
 	"\n" +
-	"\b_cluster\"\xbd\x03\n" +
+	"\b_clusterB\x0f\n" +
+	"\r_hidden_words\"\xbd\x03\n" +
 	"\x0fOutliersRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
