@@ -23,7 +23,7 @@ var (
 
 	// A dot counts as literal, because it is seldom escaped in a host name or e-mail address.
 	regexpSyntax = regexp.MustCompile(`(?s)` + strings.Join([]string{
-		`\\Q([^\\]*).*?(?:\\E|$)`,
+		`\\Q(.*?)(?:\\E|$)`,
 		`\\[pPx]\{.*?\}|\\[pP].|\\x..|\\[0-7]{1,3}|\\[[:alnum:]]`,
 		`\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\\\]])*\]`,
 		`\(\?(?:P?<\w+>|[\w-]*:?)`,
@@ -70,7 +70,7 @@ func HideInNodes(patterns []string) ([]string, Words) {
 	hidden := slices.Clone(patterns)
 	for i, pattern := range patterns {
 		if _, isLiteral := LiteralNode(pattern); !isLiteral {
-			hidden[i] = replaceRuns(globSyntax, pattern, func(run, _ string) string { return h.hide(run) })
+			hidden[i] = replaceRuns(globSyntax, pattern, func(_, run, _ string) string { return h.hide(run) })
 		}
 	}
 	return hidden, h.words
@@ -83,12 +83,21 @@ type hider struct {
 }
 
 func (h *hider) hideInRegexp(pattern string) string {
-	return replaceRuns(regexpSyntax, pattern, func(run, rest string) string {
-		word := run
-		if repetition.MatchString(rest) {
-			word = lastCharacter.FindStringSubmatch(run)[1]
+	return replaceRuns(regexpSyntax, pattern, func(before, run, rest string) string {
+		// A word reads a backslash as an escape, so a quoted one stays between two words.
+		parts := []string{run}
+		if strings.HasSuffix(before, `\Q`) {
+			parts = strings.Split(run, `\`)
 		}
-		return h.hide(word) + run[len(word):]
+
+		for i, part := range parts {
+			word := part
+			if i == len(parts)-1 && part != "" && repetition.MatchString(rest) {
+				word = lastCharacter.FindStringSubmatch(part)[1]
+			}
+			parts[i] = h.hide(word) + part[len(word):]
+		}
+		return strings.Join(parts, `\`)
 	})
 }
 
@@ -109,15 +118,15 @@ func (h *hider) hide(run string) string {
 	return string(standIn)
 }
 
-// replaceRuns replaces each text that a group of syntax matches. It passes the remaining pattern too.
-func replaceRuns(syntax *regexp.Regexp, pattern string, replace func(run, rest string) string) string {
+// replaceRuns replaces each text that a group of syntax matches. It passes the pattern around that text too.
+func replaceRuns(syntax *regexp.Regexp, pattern string, replace func(before, run, rest string) string) string {
 	var b strings.Builder
 	end := 0
 	for _, found := range syntax.FindAllStringSubmatchIndex(pattern, -1) {
 		for group := range slices.Chunk(found[2:], 2) {
 			if from, to := group[0], group[1]; from < to {
 				b.WriteString(pattern[end:from])
-				b.WriteString(replace(pattern[from:to], pattern[to:]))
+				b.WriteString(replace(pattern[:from], pattern[from:to], pattern[to:]))
 				end = to
 			}
 		}

@@ -34,6 +34,7 @@ func TestHideInRegexp_TakesOutLiteralRuns(t *testing.T) {
 	f(`ann@x.org|10\.0\.0\.1|bob`, `#|#|#`)
 	f(`(?i)(?P<name>zoë)s?-users?\d{1,3}`, `(?i)(?P<name>#)s?#s?\d{1,3}`)
 	f(`\Qa+b@x.org\E|\Qabcd\E*`, `\Q#\E|\Q#d\E*`)
+	f(`\QCORP\alice\E?|\Qdir\\E*`, `\Q#\#e\E?|\Q#\\E*`)
 	f(`[abc[:alpha:]]\p{Greek}\x41\101ab|.*@-.*`, `[abc[:alpha:]]\p{Greek}\x41\101ab|.*@-.*`)
 }
 
