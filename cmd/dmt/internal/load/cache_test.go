@@ -109,3 +109,33 @@ func FuzzCacheReader(f *testing.F) {
 		t.Errorf("%d bytes give more than as many rows", len(chunk))
 	})
 }
+
+// The cache runs out of room after a file is in it. Later passes read that file again.
+func TestRowStream_ReadsTheFileAgainOnceTheCacheIsFull(t *testing.T) {
+	name := filepath.Join(t.TempDir(), "rows.csv")
+	if err := os.WriteFile(name, []byte("time,node,value\n1800000000,a,7\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	l := &loader{args: &Args{files: []string{name}}, metric: "m", streams: cli.Streams{Err: io.Discard}}
+	if err := l.openFiles(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	defer l.closeFiles()
+	if _, _, err := l.scanFile(t.Context(), l.files[0], window.MinTime); err != nil {
+		t.Fatal(err)
+	}
+
+	// A write to a closed file fails, as it does on a full disk.
+	if err := l.cache.file.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if _, ok := l.cache.append([]byte("rows of the next file")); ok {
+		t.Error("append to a closed file = true, want false")
+	}
+
+	var got sketch.Number
+	err := l.eachRow(t.Context(), l.files[0], func(r *datafile.Row, _ bool) { got = r.Value })
+	if got != sketch.Int(7) || err != nil {
+		t.Errorf("the value is %v (%v), want 7", got, err)
+	}
+}
