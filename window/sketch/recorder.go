@@ -209,6 +209,9 @@ func (r *Recorder) makeRoomInList() {
 
 	// With powers of two, every growing list reaches the capacity at which repeats are combined.
 	capacity := max(minListLen, 1<<bits.Len(uint(max(2*len(r.list), 1)-1)))
+
+	// Sorted values fill one range after another. A list that shrank further would grow again for each of them.
+	capacity = max(capacity, min(cap(r.list), minPageValues))
 	if capacity != cap(r.list) {
 		r.list = append(make(binList, 0, capacity), r.list...)
 	}

@@ -168,6 +168,22 @@ func TestRecorder_MemoryFollowsTheValues(t *testing.T) {
 	f("small", 2000, 512, func() int64 { return rnd.Int64N(20) })
 }
 
+// Sorted values allocate each page and its place in Recorder.pages, but no new list for each range.
+func TestRecorder_SortedValuesReuseTheList(t *testing.T) {
+	const ranges, valuesPerRange = 40, 1024
+	n := testing.AllocsPerRun(5, func() {
+		var r Recorder
+		for shift := range ranges {
+			for k := range int64(valuesPerRange) {
+				r.AddInt((valuesPerRange + 1 + k) << shift)
+			}
+		}
+	})
+	if want := 4.0 * ranges; n > want {
+		t.Errorf("%v allocations for sorted values in %d ranges, want at most %v", n, ranges, want)
+	}
+}
+
 func TestRecorder_MemoryStaysSmall(t *testing.T) {
 	f := func(values int, want float64) {
 		t.Helper()
