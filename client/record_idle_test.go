@@ -259,12 +259,13 @@ func TestVec_LeavesTheOverflowOnceThereIsRoom(t *testing.T) {
 
 		time.Sleep(time.Second)
 		for range 10 {
-			vec.With("new").AddInt(1)
+			vec.With("first").AddInt(1)
+			vec.With("second").AddInt(1) // the call for "first" has already pruned the cache in this bucket
 			time.Sleep(bucketSeconds * time.Second)
 		}
 
 		flush(t, c)
-		wantValueCounts(t, f, map[string]uint64{`m{overflow="true"}`: 6, `m{v="new"}`: 4})
+		wantValueCounts(t, f, map[string]uint64{`m{overflow="true"}`: 12, `m{v="first"}`: 4, `m{v="second"}`: 4})
 	})
 }
 
