@@ -160,8 +160,8 @@ func toIdleStream(s marks.IdleStream) IdleStream { return IdleStream(s) }
 
 // EndedStreams returns streams that were no longer active at the timestamp atMs, oldest first. Such
 // a stream had ended, or had been idle for StreamSilence. All its points precede atMs. The limit
-// argument caps the number of streams. The list is no snapshot: a stream that changes during the call
-// may be omitted, or listed with an outdated Hash.
+// argument caps the number of streams. Streams with the Holding HoldsForSilence are omitted. The list is
+// no snapshot: a stream that changes during the call may be omitted, or listed with an outdated Hash.
 func (db *DB) EndedStreams(atMs int64, limit int) []IdleStream {
 	db.mu.RLock()
 	table, atMs := db.marks, min(atMs, db.appliedState.clockMs)
