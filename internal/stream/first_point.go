@@ -24,6 +24,11 @@ const (
 	// longer one, more first points need proof that they are new.
 	firstReplicaPeriod = 2 * time.Minute
 
+	// maxReplicaLag is how long a first point waits for the backlog of the first replica. It must exceed the
+	// age of the oldest samples that Prometheus still sends. With a longer one, a series that only the other
+	// replica has keeps a copy of its baseline for longer.
+	maxReplicaLag = 6 * time.Hour
+
 	// scrapeSlack is the tolerance for deciding whether two events of a sender happened at about
 	// the same time, meaning in the same scrape or in consecutive scrapes. The tolerance must
 	// exceed the scrape interval, and also the time for which package assembly delays a scrape.
@@ -78,6 +83,10 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		// checkpoint. Further resent points would be subtracted from it, and their values would be
 		// counted a second time.
 		r.Verdict, r.Baseline = Baseline, Forgotten
+		return nil
+	case st.session.MayHaveOldLeader && sender.hasFirstPoint() && sender.mayBeFirstOfOtherReplica(p):
+		// An old leader would count the held values of this point without proof.
+		r.Verdict = Superseded
 		return nil
 	}
 	all, err := newHistogramWithLayout(&p)
@@ -256,6 +265,8 @@ type sameNameStream struct {
 	key         Key
 	endedAt     int64 // time of the stream's end marker, or 0
 	replicaHash uint64
+	// mayBeOlder is true after a restart or a conflict, which moves valuesIngestedSince.
+	mayBeOlder bool
 	processState
 }
 
@@ -291,7 +302,7 @@ func (g *sameNameStreams) load(store Store) error {
 		if err := state.load(value); err != nil {
 			return err
 		}
-		if err := g.addStream(keys[i], state.Header, state.checkpointBody); err != nil {
+		if err := g.addStream(keys[i], &state); err != nil {
 			return err
 		}
 		g.addRate(state.evidence.peakRate)
@@ -303,19 +314,21 @@ func (g *sameNameStreams) addRate(rate uint64) { g.peakRate = outcome.AddValues(
 
 // addStream adds a stream to g, given its checkpoint. It does nothing if the checkpoint body is
 // empty, which happens when the stream was evicted just after the store listed it.
-func (g *sameNameStreams) addStream(key Key, header Header, body []byte) error {
+func (g *sameNameStreams) addStream(key Key, state *streamState) error {
+	body := state.checkpointBody
 	if g.hasTooManyStreams = g.hasTooManyStreams || len(g.streams) >= maxSameNameStreams; g.hasTooManyStreams || len(body) == 0 {
 		return nil
 	}
-	ended := header.EndedMs * int64(time.Millisecond)
+	ended := state.EndedMs * int64(time.Millisecond)
+	mayBeOlder := state.evidence.formerTotal != 0 || state.evidence.doubtedAt != 0
 	if body[0] == scrapedVersion || body[0] == scrapedExtendedVersion {
 		s, _, err := decodeScrapedState(body)
-		g.streams = append(g.streams, sameNameStream{key, ended, s.activeReplicaHash, s.process()})
+		g.streams = append(g.streams, sameNameStream{key, ended, s.activeReplicaHash, mayBeOlder, s.process()})
 		return err
 	}
 	processes, err := decodeProcessStates(body)
 	if err == nil {
-		g.streams = append(g.streams, sameNameStream{key, ended, 0, processes[0]})
+		g.streams = append(g.streams, sameNameStream{key, ended, 0, mayBeOlder, processes[0]})
 	}
 	return err
 }
@@ -358,7 +371,7 @@ func (st *Stream) findPossibleOriginal(g *sameNameStreams, p Point, all histogra
 		switch {
 		case m.key == st.id.Key:
 		// Another replica may lack the relabelling rule, so its later points of an older stream prove nothing.
-		case p.Recheck && seen >= notBefore && m.replicaHash != p.Replica && m.valuesIngestedSince < p.At:
+		case p.Recheck && seen >= notBefore && m.replicaHash != p.Replica && (m.valuesIngestedSince < p.At || m.mayBeOlder):
 			isCandidate = true
 		case seen >= notBefore, m.lastHistogram.isEmpty():
 		// The new series started after the last point of the old stream m, so it cannot hold the

@@ -173,3 +173,39 @@ func TestFirstPoint_AwaitsNoLaterStreamOfAnotherReplica(t *testing.T) {
 		t.Errorf("Next(second point) = %s, want 20+20", got)
 	}
 }
+
+// The replica 1 relabels a series, and the replica 2 goes on with the old labels. Neither a restart nor a conflict
+// makes the original a later stream, so its values must not count again.
+func TestFirstPoint_AwaitsAnOriginalThatHasLeftItsCounter(t *testing.T) {
+	conflict := scrapedBy(2, 337, 230)
+	conflict.Conflicting = true
+
+	for name, leaving := range map[string]Point{"restart": scrapedBy(2, 337, 3), "conflict": conflict} {
+		s := newFakeStore(t)
+		original, relabelled := scrapedIdentity("b"), scrapedIdentity("c")
+		s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 0, 9000))
+		s.apply(original, scrapedBy(1, 0, 100))
+		s.send(original, scrapedBy(1, 285, 200), "100")
+		s.send(relabelled, scrapedBy(1, 300, 210), "ambiguous")
+
+		s.send(original, scrapedBy(2, 322, 220), "20")
+		s.apply(original, leaving)
+		if got := describeResult(s.apply(relabelled, scrapedBy(1, 315, 215))); got != "5" {
+			t.Errorf("after a %s, Next(second point) = %s, want 5", name, got)
+		}
+	}
+}
+
+// Only the replica 2 sends a series. Its checkpoint must not keep the first point for ever.
+func TestFirstPoint_StopsWaitingForTheFirstReplica(t *testing.T) {
+	s := newFakeStore(t)
+	s.storesSeries = true
+	s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 100))
+
+	id := scrapedIdentity("b")
+	s.send(id, scrapedBy(2, 7, 30), "unknown_age")
+	s.send(id, scrapedBy(2, 12*3600, 31), "1")
+	if got := HoldingOf(s.values[id.Key]); got != HoldsNothing {
+		t.Errorf("HoldingOf(checkpoint after 12 hours) = %d, want HoldsNothing", got)
+	}
+}

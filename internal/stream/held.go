@@ -297,9 +297,12 @@ func (st *Stream) recheckFirstPoint(h heldValues, p Point, r *Result) error {
 		e.held.isRoutine = false
 	}
 
-	// The backlog of the first replica may arrive at any time.
 	awaitsFirstReplica := cause == UnknownAge && e.held.kind == heldForEarlierScrape && !e.held.isRoutine && sender.mayBeFirstOfOtherReplica(first)
-	if isNew || p.At-h.at > int64(patience) && !awaitsFirstReplica {
+	if awaitsFirstReplica {
+		patience = maxReplicaLag
+	}
+
+	if isNew || p.At-h.at > int64(patience) {
 		e.held, r.Awaits = heldValues{}, nil
 	}
 	return nil

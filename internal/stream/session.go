@@ -118,6 +118,8 @@ type Session struct {
 	// StoresSeries makes a checkpoint with held values keep the names from Stream.NameSeries. It needs cluster
 	// format 10.
 	StoresSeries bool
+	// MayHaveOldLeader is true below cluster format 10, when a member of an earlier release may read the checkpoints.
+	MayHaveOldLeader bool
 
 	store            Store
 	now              time.Time
@@ -498,7 +500,7 @@ func (st *Stream) addNewStreamToSession(c *Change) error {
 	if st.id.Group == 0 {
 		return nil
 	}
-	return s.sameNameStreamsOf(st.id).addStream(st.id.Key, st.state.Header, st.state.checkpointBody)
+	return s.sameNameStreamsOf(st.id).addStream(st.id.Key, &st.state)
 }
 
 // lastPointTime returns the time of the newest point in a checkpoint body, or 1 if the body is
