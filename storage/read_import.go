@@ -198,12 +198,18 @@ func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uin
 
 func addDeletedSpans(seams []pastdata.Seam, series []pastdata.Series, history deleteHistory) error {
 	texts := make(erasure.Dictionary)
+	names := make(map[string]bool)
 	for _, s := range series {
+		names[s.Metric.Name()] = true
 		texts.AddMetric(s.Metric)
 		texts.Add(s.Node)
 	}
 
 	for _, d := range history {
+		if !names[texts.Reveal(window.Metric(d.Metric).Name())] {
+			continue // a search for its words would be slow
+		}
+
 		d = d.Reveal(texts)
 		selector, err := window.ParseSelector(d.Metric)
 		if err != nil {
