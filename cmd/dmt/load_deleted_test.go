@@ -105,6 +105,7 @@ func TestLoad_FindsADeleteInWideBuckets(t *testing.T) {
 		all := randomRows(fmt.Sprint("n", node), time.Hour, node)
 		earlier, rows = append(earlier, all[:100]...), append(rows, all[100:]...)
 	}
+	rows = append(rows, randomRows("longer", time.Hour, 40)...)
 	file := o.file(rows)
 
 	o.load("m", len(earlier), "", o.file(earlier))
@@ -117,6 +118,7 @@ func TestLoad_FindsADeleteInWideBuckets(t *testing.T) {
 	o.load("m", 0, "lacks some of the rows", file)
 
 	o.run("delete", "m", "--from", from, "--yes")
+	o.run("delete", "m", "--node", "longer", "--yes")
 	o.load("m", len(rows), "", file)
 }
 

@@ -20,6 +20,7 @@ type Series struct {
 
 	sketchBySpan map[window.Span]*sketch.Sketch
 	bins         int
+	last         Bucket // spares most rows of a sorted file the lookup
 }
 
 // Add calls add with the sketch for values that were measured in span.
@@ -29,6 +30,7 @@ func (s *Series) Add(span window.Span, add func(*sketch.Sketch)) {
 	for s.bins > s.MaxBins && len(s.sketchBySpan) > 2 && int64(s.Widths[0]) < maxWidthSeconds {
 		finer := s.Buckets()
 		s.sketchBySpan, s.bins = nil, 0
+		s.last = Bucket{}
 		if len(s.Widths) > 1 {
 			s.Widths = s.Widths[1:]
 		} else {
@@ -47,20 +49,22 @@ const maxWidthSeconds = 1 << 29
 func (s *Series) addToBucket(span window.Span, add func(*sketch.Sketch)) {
 	width := s.Widths[0]
 	span = window.Span{From: width.Floor(span.From), To: width.Floor(span.To-1) + int64(width)}
+	if span != s.last.Span {
+		s.last = Bucket{span, s.sketchBySpan[span]}
+	}
 
-	values := s.sketchBySpan[span]
-	if values == nil {
+	if s.last.Sketch == nil {
 		if s.sketchBySpan == nil {
 			s.sketchBySpan = make(map[window.Span]*sketch.Sketch)
 		}
-		values = new(sketch.Sketch)
-		s.sketchBySpan[span] = values
+		s.last.Sketch = new(sketch.Sketch)
+		s.sketchBySpan[span] = s.last.Sketch
 		s.bins += bucketCost
 	}
 
-	s.bins -= values.NumBins()
-	add(values)
-	s.bins += values.NumBins()
+	s.bins -= s.last.Sketch.NumBins()
+	add(s.last.Sketch)
+	s.bins += s.last.Sketch.NumBins()
 }
 
 // Buckets returns the values in time order. The sketches remain those of s.

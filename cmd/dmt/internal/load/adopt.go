@@ -127,6 +127,7 @@ func (l *loader) hashRowsUpToLine(f *loadFile, line int) (count int, content [16
 	}
 	defer func() { err = errors.Join(err, rows.Close()) }()
 
+	rows.hash = newContentHash(l.metric)
 	for rows.rowsRead < f.rowCount {
 		before := rows.hash.id()
 		r, err := rows.next()

@@ -78,12 +78,18 @@ func TestRowStream_ReadsTheFileAgainOnlyWithoutACache(t *testing.T) {
 		}
 
 		write("2")
-		var got sketch.Number
-		err := l.eachRow(t.Context(), l.files[0], func(r *datafile.Row, _ bool) { got = r.Value })
-		l.closeFiles()
-		if got != sketch.Int(want) || err != nil {
-			t.Errorf("with %s for temporary files, the value is %v (%v), want %d", tempDir, got, err, want)
+		rows, err := l.openRowStream(l.files[0], noBar)
+		if err != nil {
+			t.Fatal(err)
 		}
+		r, err := rows.next()
+		if err = errors.Join(err, rows.Close()); r.Value != sketch.Int(want) || err != nil {
+			t.Errorf("with %s for temporary files, the value is %v (%v), want %d", tempDir, r.Value, err, want)
+		}
+		if err := rows.checkUnchanged(l.files[0].contentID); errors.Is(err, errChanged) != (want == 2) {
+			t.Errorf("checkUnchanged = %v for the value %d", err, want)
+		}
+		l.closeFiles()
 	}
 
 	if entries, err := os.ReadDir(dir); len(entries) != 1 || err != nil {

@@ -220,6 +220,12 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 			keys = keys[len(req.GetNodes()):]
 		}
 	}
+
+	// A wide bucket may have only other values, from beyond the time of the node's rows.
+	if c.mayHaveSome && c.lacksSome {
+		stored, err := l.fetchStoredTimes(ctx, spans)
+		return census{mayHaveSome: len(stored) > 0, lacksSome: true}, err
+	}
 	return c, nil
 }
 

@@ -178,8 +178,8 @@ func (w *refusedWriter) copyRows(f *loadFile, rows *rowStream) error {
 		}
 	}
 
-	if rows.hash.id() != f.contentID {
-		return errChanged
+	if err := rows.checkUnchanged(f.contentID); err != nil {
+		return err
 	}
 	return w.flush()
 }

@@ -220,6 +220,7 @@ func (l *loader) searchBlocks(ctx context.Context, f *loadFile, blocks []int) (*
 			return nil, err
 		}
 
+		rows.hash = newContentHash(l.metric)
 		s := &earlierLoadSearch{loader: l, file: f, rows: rows}
 		err = s.run(ctx, blocks[max(0, len(blocks)-count):])
 		if err = errors.Join(err, rows.Close()); err != nil {
