@@ -354,7 +354,11 @@ func TestAdd_AllocatesNothingOnceWarm(t *testing.T) {
 				memory.AddValue("n", v)
 			}
 		}
-		add()
+
+		// A recorder grows with its values until their busy ranges have pages.
+		for range 200 {
+			add()
+		}
 		if n := testing.AllocsPerRun(20, add); n > 1 { // the count includes other goroutines
 			t.Errorf("%v allocations in 4496 adds, want none", n)
 		}
