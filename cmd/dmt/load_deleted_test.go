@@ -105,7 +105,6 @@ func TestLoad_FindsADeleteInWideBuckets(t *testing.T) {
 		all := randomRows(fmt.Sprint("n", node), time.Hour, node)
 		earlier, rows = append(earlier, all[:100]...), append(rows, all[100:]...)
 	}
-	rows = append(rows, randomRows("longer", time.Hour, 40)...)
 	file := o.file(rows)
 
 	o.load("m", len(earlier), "", o.file(earlier))
@@ -118,8 +117,14 @@ func TestLoad_FindsADeleteInWideBuckets(t *testing.T) {
 	o.load("m", 0, "lacks some of the rows", file)
 
 	o.run("delete", "m", "--from", from, "--yes")
-	o.run("delete", "m", "--node", "longer", "--yes")
 	o.load("m", len(rows), "", file)
+
+	// This node extends the search to the earlier values of the others.
+	longer := o.file(rows, randomRows("longer", time.Hour, 40))
+	o.load("m", 600, "", longer)
+	o.run("delete", "m", "--from", from, "--yes")
+	o.run("delete", "m", "--node", "longer", "--yes")
+	o.load("m", len(rows)+600, "", longer)
 }
 
 func TestLoad_OtherValuesDoNotPassForDeletedOnes(t *testing.T) {
