@@ -123,7 +123,7 @@ func (v *verifier) isArchived(number uint32) bool {
 	return v.view.archive != nil && number < rows.FirstTotal && !v.residentMetrics.Has(number)
 }
 
-// surveyMetrics reads every record once, and collects what the checks of the rows and indexes expect.
+// surveyMetrics reads every record once, and collects the expected content of the rows and indexes.
 func (v *verifier) surveyMetrics() error {
 	lowResolution := make([]lowResolutionUnion, len(v.totalChecks))
 	var starts []int64
