@@ -20,7 +20,7 @@ const bucketSeconds = 10
 const tallyThreshold = 4096
 
 // Handle records the values of one metric on one node. It is safe for concurrent use. Recording does
-// not allocate once the handle's sketch covers the range of the values.
+// not allocate once the handle's sketch has grown to the range and rate of the values.
 //
 // A handle may be kept for any time. While it is idle, it does not count towards Options.MaxMetrics.
 //

@@ -144,10 +144,18 @@ func TestHotPath_AllocatesNothing(t *testing.T) {
 	for i, v := range vs {
 		fs[i] = float64(v) / 3
 	}
-	h.AddInts(vs)
-	if err := h.Adds(fs); err != nil {
-		t.Fatal(err)
+
+	// A recorder grows with its values until their ranges have pages.
+	for range 300 {
+		for _, v := range vs {
+			l.AddInt(v)
+		}
+		h.AddInts(vs)
+		if err := h.Adds(fs); err != nil {
+			t.Fatal(err)
+		}
 	}
+
 	now := time.Now()
 	h.AddIntAt(now, 1)
 	f := func(name string, add func()) {
