@@ -1,6 +1,6 @@
 module github.com/distributed-median-tracker/dmt/.ci/package
 
-go 1.26.4
+go 1.27.0
 
 tool github.com/goreleaser/nfpm/v2/cmd/nfpm
 

@@ -12,7 +12,7 @@ jobs:
   linux:
     runs-on: ubuntu-latest
     container:
-      image: golang:1.26-bookworm # .ci/run installs Debian's packages as root
+      image: golang:1.27-bookworm # .ci/run installs Debian's packages as root
       options: --shm-size=4g # the long tests keep their files there
     timeout-minutes: 60
     steps:

@@ -1,7 +1,7 @@
 # A member, a gateway or an agent in a container. From the top of the repository:
 #
 #	docker build --pull --no-cache -f docs/docker/Dockerfile -t dmt .
-FROM golang:1.26-trixie AS build
+FROM golang:1.27-trixie AS build
 # The zone rules that Go compiles in may be a year old. tzdata-legacy has names such as Canada/Pacific.
 RUN apt-get update && apt-get install -y --no-install-recommends tzdata tzdata-legacy
 WORKDIR /src

@@ -15,7 +15,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/hashicorp/golang-lru/simplelru"
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -47,18 +47,18 @@ type entry struct {
 // Cache holds the merges of the most recently used metrics. It is safe for concurrent use. The zero value keeps
 // nothing until SetLimit is called.
 type Cache struct {
-	mu                    sync.Mutex     // guards the fields below
-	entriesByMetric       *simplelru.LRU // from uint32 to *[]entry, oldest first; see lru
+	mu                    sync.Mutex                       // guards the fields below
+	entriesByMetric       *simplelru.LRU[uint32, *[]entry] // oldest first; see lru
 	lastChangeTxID        int
 	sizeBytes, limitBytes int64
 	hits                  int64
 }
 
 // lru returns entriesByMetric, which it creates on first use.
-func (c *Cache) lru() *simplelru.LRU {
+func (c *Cache) lru() *simplelru.LRU[uint32, *[]entry] {
 	if c.entriesByMetric == nil {
 		var err error
-		if c.entriesByMetric, err = simplelru.NewLRU(math.MaxInt, nil); err != nil {
+		if c.entriesByMetric, err = simplelru.NewLRU[uint32, *[]entry](math.MaxInt, nil); err != nil {
 			panic(err) // only for a size below 1
 		}
 	}
@@ -77,7 +77,7 @@ func (c *Cache) Get(txID int, metric uint32, span window.Span) Merge {
 		return longest
 	}
 
-	for _, e := range *entries.(*[]entry) {
+	for _, e := range *entries {
 		fits := e.Span.From == span.From && e.Span.To <= span.To
 		if fits && e.firstTxID <= txID && e.Span.To > longest.Span.To {
 			longest = e.Merge
@@ -126,18 +126,17 @@ func (c *Cache) InvalidateBefore(txID int, before int64) {
 
 	c.lastChangeTxID = txID
 	for _, metric := range c.lru().Keys() {
-		c.removeEntries(metric.(uint32), func(s window.Span) bool { return s.From < before })
+		c.removeEntries(metric, func(s window.Span) bool { return s.From < before })
 	}
 }
 
 // removeEntries removes the entries of a metric whose span matches, and returns the others.
 func (c *Cache) removeEntries(metric uint32, matches func(window.Span) bool) []entry {
-	value, ok := c.lru().Peek(metric)
+	entries, ok := c.lru().Peek(metric)
 	if !ok {
 		return nil
 	}
 
-	entries := value.(*[]entry)
 	c.sizeBytes -= sumBytes(*entries)
 	*entries = slices.DeleteFunc(*entries, func(e entry) bool { return matches(e.Span) })
 	c.sizeBytes += sumBytes(*entries)
@@ -158,7 +157,7 @@ func sumBytes(entries []entry) (sum int64) {
 func (c *Cache) evictDownTo(sizeBytes int64) {
 	for c.sizeBytes > sizeBytes {
 		_, entries, _ := c.lru().RemoveOldest()
-		c.sizeBytes -= sumBytes(*entries.(*[]entry))
+		c.sizeBytes -= sumBytes(*entries)
 	}
 }
 
