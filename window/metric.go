@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 )
 
@@ -96,7 +95,7 @@ func unescapedMetricLength(name string, labels []Label) int {
 // A route is a good label; a path that contains an ID is not.
 func NewMetric(name string, labels ...Label) (Metric, error) {
 	printable := func(r rune) rune {
-		if r == '\n' || unicode.IsPrint(r) {
+		if r == '\n' || IsPrintable(r) {
 			return r
 		}
 		return utf8.RuneError
@@ -236,7 +235,7 @@ func parseLabelValue(label, s string, limit int) (value, rest string, err error)
 				return "", "", inputErrorf("metric", ReasonBadMetric, `label %q: unknown escape, use \" \\ or \n`, label)
 			}
 			b.WriteByte(c)
-		case !unicode.IsPrint(r):
+		case !IsPrintable(r):
 			return "", "", inputErrorf("metric", ReasonBadMetric, "label %q: %U is not printable", label, r)
 		default:
 			b.WriteString(s[i : i+size])

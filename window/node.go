@@ -1,7 +1,6 @@
 package window
 
 import (
-	"unicode"
 	"unicode/utf8"
 )
 
@@ -26,7 +25,7 @@ func CheckNode(id string) error {
 		return inputErrorf("node", ReasonBadNode, `"*" stands for all nodes, and cannot be a node ID`)
 	}
 	for _, r := range id {
-		if !unicode.IsPrint(r) {
+		if !IsPrintable(r) {
 			return inputErrorf("node", ReasonBadNode, "%U is not printable", r)
 		}
 	}

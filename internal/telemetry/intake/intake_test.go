@@ -245,6 +245,7 @@ func TestRepairLabelValue_KeepsItsStoredForms(t *testing.T) {
 		"GET /cart":              "GET /cart",
 		strings.Repeat("x", 256): strings.Repeat("x", 256),
 		"a\nb":                   "a\ufffdb~7e18f737311b2dc3",
+		"a\U0001fae9":            "a\ufffd~3bfdd7f91754eac2", // an emoji of Unicode 16
 		strings.Repeat("x", 257): strings.Repeat("x", 236) + "...~15eb95a462ee20bd",
 	} {
 		if got := RepairLabelValue(value); got != want {

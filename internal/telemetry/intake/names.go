@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"unicode"
 	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -197,7 +196,7 @@ func isNameRune(r rune, allowColon bool) bool {
 // results are stored, so they must never change.
 func RepairLabelValue(value string) string {
 	text := strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
+		if window.IsPrintable(r) {
 			return r
 		}
 		return utf8.RuneError
@@ -213,7 +212,7 @@ func RepairLabelValue(value string) string {
 // isPrintable reports whether r, the first rune of text, is printable and was decoded from valid
 // UTF-8.
 func isPrintable(r rune, text string) bool {
-	return unicode.IsPrint(r) && (r != utf8.RuneError || strings.HasPrefix(text, string(utf8.RuneError)))
+	return window.IsPrintable(r) && (r != utf8.RuneError || strings.HasPrefix(text, string(utf8.RuneError)))
 }
 
 // appendLabels sorts the labels and appends them in the form {a="b",c="1,2"}.
