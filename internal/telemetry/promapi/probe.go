@@ -62,7 +62,9 @@ type record struct {
 
 func (h *handler) serveProbe(w http.ResponseWriter, r *http.Request) {
 	began := time.Now()
-	format := expfmt.NegotiateAccept(r.Header, expfmt.FmtProtoDelim, expfmt.FmtText)
+
+	// Prometheus 3 allows label names in UTF-8 only with version 1.0.0 of the text format.
+	format := expfmt.NegotiateAccept(r.Header, expfmt.FmtProtoDelim, expfmt.FmtText, expfmt.FmtText_1_0_0)
 	body, err := h.probe(r, format)
 	err = h.errMapper.Map(withConnectCode(err))
 	h.metrics.ObserveRequest(r.Context(), probePath, false, time.Since(began), err)
