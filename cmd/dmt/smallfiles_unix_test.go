@@ -66,7 +66,7 @@ func TestSmallFiles_ErrorsAreBrief(t *testing.T) {
 	f("--config", long+long, "f:1: the line is longer than 64 KiB")
 	f("--config", long, "is not of the form name = value")
 	f("--config", long+" = 1", "is not a setting")
-	f("--config", "max-nodes = "+long, "is not an integer")
+	f("--config", "max-nodes = "+long, "must be an integer")
 	f("--config", "log-level = "+long, "log-level")
 	f("--config", strings.Repeat("bad\n", 100_000), "f:11: too many errors")
 	f("--retention", "10s "+long[:4000], "is neither node=AGE nor fleet=AGE")

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -38,28 +37,10 @@ func FlagError(cmd *cobra.Command, err error) error {
 	if isUnknown && unknown.GetSpecifiedName() == "offset" && cmd.Flags().Lookup("base-offset") != nil {
 		return Usagef("%w: move the base with --base-offset, or choose an earlier window with --from and --to", err)
 	}
-	if invalid := (*pflag.InvalidValueError)(nil); errors.As(err, &invalid) {
-		err = flagerr.Errorf(invalid.GetFlag().Name, "%w", flagErrorCause(err))
+	if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		err = flagerr.Errorf(invalid.GetFlag().Name, "%w", invalid.Unwrap())
 	}
 	return UsageError{Err: err}
-}
-
-// flagErrorCause returns the cause of an invalid flag value, without the wrapping added by pflag
-// and strconv.
-func flagErrorCause(err error) error {
-	if invalid := (*pflag.InvalidValueError)(nil); errors.As(err, &invalid) {
-		err = invalid.Unwrap()
-	}
-	number := (*strconv.NumError)(nil)
-	switch {
-	case !errors.As(err, &number):
-		return err
-	case number.Func == "ParseBool":
-		return fmt.Errorf("%q is neither true nor false", number.Num)
-	case errors.Is(err, strconv.ErrRange):
-		return fmt.Errorf("%q: %w", number.Num, number.Err)
-	}
-	return fmt.Errorf("%q is not an integer", number.Num)
 }
 
 // NameFlag rewrites an error about a request field to name the corresponding flag.

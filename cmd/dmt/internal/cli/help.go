@@ -43,9 +43,17 @@ func FlagHelp(cmd *cobra.Command, width int) string {
 func describeFlags(all *pflag.FlagSet, names []string, width int) string {
 	var chosen pflag.FlagSet
 	for _, name := range names {
-		if f := all.Lookup(name); f != nil {
-			chosen.AddFlag(f)
+		f := all.Lookup(name)
+		if f == nil {
+			continue
 		}
+
+		// pflag adds [=true|false] to a value with the method IsBoolFlag, which would widen the whole column.
+		shown := *f
+		if f.Value.Type() == "bool" {
+			shown.Value = struct{ pflag.Value }{f.Value}
+		}
+		chosen.AddFlag(&shown)
 	}
 	return chosen.FlagUsagesWrapped(width)
 }

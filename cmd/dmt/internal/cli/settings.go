@@ -80,8 +80,12 @@ func flagSource(f *pflag.Flag) (kind, place string) {
 
 // setFlagFrom sets a flag from the environment or a config file, and records the source.
 func setFlagFrom(flags *pflag.FlagSet, name, text, kind, place string) error {
-	if err := flags.Set(name, text); err != nil {
-		return flagErrorCause(err)
+	err := flags.Set(name, text)
+	if invalid, ok := errors.AsType[*pflag.InvalidValueError](err); ok {
+		return invalid.Unwrap() // the caller names the setting
+	}
+	if err != nil {
+		return err
 	}
 	return flags.SetAnnotation(name, originAnnotation, []string{kind, place})
 }
