@@ -105,9 +105,9 @@ func (l binList) toBins() (positive, negative []bin) {
 	endBySign := [2]int{0, lenBySign[0]}
 	previous = 0
 	for _, b := range l {
-		end := &endBySign[b.page()&1]
-		*end += b.newBinsAfter(previous)
-		last := &bins[*end-1]
+		sign := b.page() & 1
+		endBySign[sign] += b.newBinsAfter(previous)
+		last := &bins[endBySign[sign]-1]
 		last.index = int32(b.page()>>1<<maxScale) | int32(b.slot())
 		last.count += b.count()
 		previous = b
