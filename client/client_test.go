@@ -66,8 +66,7 @@ func TestRecorder_SendsEveryBucketOnce(t *testing.T) {
 			h.AddInt(int64(i))
 			time.Sleep(time.Second)
 		}
-		time.Sleep(2 * time.Second) // wait out the jitter of the last flush
-		synctest.Wait()
+		synctest.Sleep(2 * time.Second) // wait out the jitter of the last flush
 		f.mu.Lock()
 		for i := range 3 {
 			k := row{"m", "n1", first + int64(i)*10}
@@ -88,8 +87,7 @@ func TestRecorder_ShortIntervalShowsOpenBucket(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, f, _ := newTestClient(t, Options{})
 		c.Recorder("n1", RecorderOptions{FlushEvery: time.Second}).AddInt("m", 7)
-		time.Sleep(1200 * time.Millisecond)
-		synctest.Wait()
+		synctest.Sleep(1200 * time.Millisecond)
 		if n := f.valueCount("m"); n != 1 {
 			t.Errorf("after 1.2 s %d values arrived, want 1", n)
 		}

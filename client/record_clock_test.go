@@ -171,8 +171,7 @@ func TestLocal_LeavesTheBucketThatEndsDuringABurst(t *testing.T) {
 			l.AddInt(7)
 		}
 
-		time.Sleep(burstLength / 2)
-		synctest.Wait()
+		synctest.Sleep(burstLength / 2)
 		l.AddInt(7)
 
 		l.Close()

@@ -78,8 +78,7 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 		if n := c.Stats().Values; n != values {
 			t.Errorf("Stats().Values = %d, want %d", n, values)
 		}
-		time.Sleep(11 * time.Second) // let the bucket end
-		synctest.Wait()
+		synctest.Sleep(11 * time.Second) // let the bucket end
 		if n := f.valueCount("m"); n != values {
 			t.Errorf("%d values arrived, want %d", n, values)
 		}
@@ -89,8 +88,7 @@ func TestHandle_HotPathEndsWithItsBucketAndWithClose(t *testing.T) {
 		if second := h.lockFreeCounters.Load(); second == nil || second == first || second.Add(7) {
 			t.Error("the next bucket does not have a new, empty tally")
 		}
-		time.Sleep(10 * time.Second) // let an idle bucket pass
-		synctest.Wait()
+		synctest.Sleep(10 * time.Second) // let an idle bucket pass
 		if h.lockFreeCounters.Load() != nil {
 			t.Error("a handle keeps its tally without values")
 		}

@@ -354,8 +354,7 @@ func TestClient_CopyNoticesAConflictOfAnEmptyBatch(t *testing.T) {
 			for i := range values {
 				rec.AddInt(fmt.Sprint("m", i), 1)
 			}
-			time.Sleep(time.Minute)
-			synctest.Wait()
+			synctest.Sleep(time.Minute)
 
 			if len(f.rows) != 1+values {
 				t.Errorf("%d values arrived, want %d", len(f.rows)-1, values)

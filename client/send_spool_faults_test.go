@@ -87,8 +87,7 @@ func TestSpool_FullDiskNeitherBlocksNorDuplicates(t *testing.T) {
 				}
 				time.Sleep(5 * time.Minute)
 				rec.AddIntAt("m", time.Unix(20, 0), 3) // a new value bypasses the spool
-				time.Sleep(time.Minute)
-				synctest.Wait()
+				synctest.Sleep(time.Minute)
 				if l.f.rows[row{"m", "n1", 20}] == nil {
 					t.Error("a new value was not sent while the disk was full")
 				}
@@ -133,8 +132,7 @@ func TestSpool_StoredDeltaWaitsForCommit(t *testing.T) {
 			}
 			disk.set(c, true)
 			l.w.setFaults(nil)
-			time.Sleep(2*time.Minute + time.Second/2)
-			synctest.Wait()
+			synctest.Sleep(2*time.Minute + time.Second/2)
 			if disk.failed == 0 || l.f.valueCount("m") != 0 {
 				t.Errorf("torn %v: %d commits failed, %d values were sent; want some and none", torn, disk.failed, l.f.valueCount("m"))
 			}

@@ -291,12 +291,10 @@ func (n *nodeSim) checkDelivery() {
 	to := n.addValues(2)
 
 	n.locked(func() { n.isOutage, n.isFlaky = false, false })
-	time.Sleep(3 * time.Minute)
-	synctest.Wait()
+	synctest.Sleep(3 * time.Minute)
 
 	if flushEvery := n.client.options.FlushEvery; flushEvery > time.Minute {
-		time.Sleep(flushEvery + flushEvery/10)
-		synctest.Wait()
+		synctest.Sleep(flushEvery + flushEvery/10)
 	}
 
 	n.mu.Lock()

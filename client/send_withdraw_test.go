@@ -117,8 +117,7 @@ func TestWithdraw_SparesABatchThatMayHaveArrived(t *testing.T) {
 		withdrawLargeBatches(c, true)
 		l.w.setFaults(nil)
 
-		time.Sleep(time.Minute)
-		synctest.Wait()
+		synctest.Sleep(time.Minute)
 		if n := l.f.valueCount("m0"); n != 1 || l.f.emptyBatches > 0 {
 			t.Errorf("after a restart: %d values and %d empty batches, want 1 and 0", n, l.f.emptyBatches)
 		}
@@ -175,8 +174,7 @@ func TestWithdraw_SparesBatchesThatItCannotImprove(t *testing.T) {
 			failFirstAttempt(t, c, l.w, hungRequest)
 			prepare(c)
 
-			time.Sleep(time.Minute)
-			synctest.Wait()
+			synctest.Sleep(time.Minute)
 			if n := l.f.valueCount("m0"); n != 1 || l.f.emptyBatches > 0 && name != "unwritable spool" {
 				t.Errorf("%s: %d values and %d empty batches, want 1 and 0", name, n, l.f.emptyBatches)
 			}

@@ -147,8 +147,7 @@ func TestExport_EndsAtHalfOfTheDiskAboveTheReserve(t *testing.T) {
 		pinned := n.db.FreeBytes() - n.db.ReusableBytes()
 		runsWith := func(multiple float64) bool {
 			f.disks.set(n.diskReserve()+int64(multiple*float64(pinned))-pinned, f.members...)
-			time.Sleep(DefaultSnapshotInterval)
-			synctest.Wait()
+			synctest.Sleep(DefaultSnapshotInterval)
 			return n.db.Stats().Views > 0
 		}
 		if !runsWith(2.2) {

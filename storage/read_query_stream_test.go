@@ -142,8 +142,7 @@ func TestQueryStream_SlowReaderReleasesTheView(t *testing.T) {
 		}
 		mustApply(t, db, batches(3, 0, batch(0, 2, 0, newDelta("m", "n", 0, 1))))
 		mustFlush(t, db)
-		time.Sleep(initialWaitBudget)
-		synctest.Wait()
+		synctest.Sleep(initialWaitBudget)
 		if s := db.Stats(); s.Views != 0 {
 			t.Errorf("%d transactions are open for a reader that hangs", s.Views)
 		}

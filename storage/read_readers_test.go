@@ -127,8 +127,7 @@ func TestStream_AbortsWhenStalledOrCancelled(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(snapshotStallTimeout + time.Second) // sleeps in fake time
-		synctest.Wait()
+		synctest.Sleep(snapshotStallTimeout + time.Second) // sleeps in fake time
 		if _, err := r.Read(make([]byte, 10)); !errors.Is(err, ErrSlow) {
 			t.Errorf("Read = %v, want ErrSlow", err)
 		}

@@ -227,8 +227,7 @@ func (m *tierMachine) query() {
 	}
 	got, err := m.db.Query(withAccount(ctx), q)
 	want, wantErr := m.expectedResult(q)
-	var tooMany *window.InputError
-	if errors.As(err, &tooMany) {
+	if _, ok := errors.AsType[*window.InputError](err); ok {
 		return
 	}
 	if !errors.Is(err, wantErr) {

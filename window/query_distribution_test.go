@@ -244,8 +244,7 @@ func FuzzParseRange(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		r, err := ParseRange(s)
 		if err != nil {
-			var in *InputError
-			if !errors.As(err, &in) {
+			if _, ok := errors.AsType[*InputError](err); !ok {
 				t.Fatalf("ParseRange(%q): %v names no field", s, err)
 			}
 			return
@@ -263,8 +262,7 @@ func FuzzParseStat(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		stat, err := ParseStat(s)
 		if err != nil {
-			var in *InputError
-			if !errors.As(err, &in) {
+			if _, ok := errors.AsType[*InputError](err); !ok {
 				t.Fatalf("ParseStat(%q): %v names no field", s, err)
 			}
 			return

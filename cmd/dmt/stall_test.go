@@ -62,7 +62,7 @@ func TestCompact_WaitsWhileTheMemberMakesProgress(t *testing.T) {
 			}
 		}
 		f("copying", func(poll int64) *dmtv1.CompactResponse {
-			return &dmtv1.CompactResponse{BytesCopied: proto.Int64(poll / 10)}
+			return &dmtv1.CompactResponse{BytesCopied: new(poll / 10)}
 		}, "<nil>")
 		f("deleting", func(poll int64) *dmtv1.CompactResponse {
 			return &dmtv1.CompactResponse{RemovalBacklog: uint64(99 - poll/10)}

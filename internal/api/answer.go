@@ -6,7 +6,6 @@ import (
 	"math"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -32,10 +31,10 @@ func AnswerToProto(a window.Answer) *dmtv1.QueryResponse {
 		Calendar:        calendarToProto(a.Calendar),
 	}
 	if a.Method != window.Linear {
-		r.Method = proto.String(a.Method.String())
+		r.Method = new(a.Method.String())
 	}
 	if a.Quarantines > 0 {
-		r.Quarantines = proto.Int32(int32(min(a.Quarantines, math.MaxInt32)))
+		r.Quarantines = new(int32(min(a.Quarantines, math.MaxInt32)))
 	}
 	r.From, r.To = SpanToProto(a.Span)
 	r.AskedFrom, r.AskedTo = SpanToProto(a.Asked)

@@ -6,7 +6,6 @@ import (
 	"math"
 	"math/big"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/structpb"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -112,7 +111,7 @@ func distributionQueryToRequest(q window.Query, r *dmtv1.QueryRequest) {
 		r.BinScale = q.BinScale.String()
 	}
 	if q.Closed != window.ClosedLeft {
-		r.Closed = proto.String(q.Closed.String())
+		r.Closed = new(q.Closed.String())
 	}
 	if q.Method != window.Linear {
 		r.Method = q.Method.String()
@@ -145,7 +144,7 @@ func distributionResultToProto(r window.Result) *dmtv1.Shape {
 	if h := r.Histogram; h != nil {
 		m.Histogram = &dmtv1.Histogram{Counts: lists.Map(h.Counts, binCountToProto), Below: lists.Map(h.Below, binCountToProto)}
 		if r.Closed != window.ClosedLeft {
-			m.Histogram.Closed = proto.String(r.Closed.String())
+			m.Histogram.Closed = new(r.Closed.String())
 		}
 		for _, e := range h.Edges {
 			m.Histogram.Edges = append(m.Histogram.Edges, numberToProto(e))

@@ -123,7 +123,7 @@ func TestExplainToProto_KeepsTheWindows(t *testing.T) {
 }
 
 func FuzzExplain(f *testing.F) {
-	request := &dmtv1.ExplainRequest{Metric: "m{*}", Last: "10m", BaseOffset: "1h", Quantile: proto.Float64(0.99)}
+	request := &dmtv1.ExplainRequest{Metric: "m{*}", Last: "10m", BaseOffset: "1h", Quantile: new(0.99)}
 	for _, m := range []proto.Message{request, ExplanationToProto(sampleExplanation())} {
 		b, _ := proto.Marshal(m)
 		f.Add(b)

@@ -9,8 +9,6 @@ import (
 
 	"pgregory.net/rapid"
 
-	"google.golang.org/protobuf/proto"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -66,9 +64,9 @@ func TestQueryFromProto_ErrorsNameTheField(t *testing.T) {
 	f("step", ReasonRange, &dmtv1.QueryRequest{Step: "1500ms"})
 	f("step", ReasonTooMany, &dmtv1.QueryRequest{Last: "30d", Step: "1s"})
 	f("metric", window.ReasonBadPattern, &dmtv1.QueryRequest{Metric: `m{a=~"("}`})
-	f("nodes[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Nodes: []string{"a", "["}, NodeSyntax: proto.String("pattern")})
-	f("node_syntax", window.ReasonUnknown, &dmtv1.QueryRequest{NodeSyntax: proto.String("regexp")})
-	f("exclude[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Exclude: []string{"a", "["}, NodeSyntax: proto.String("pattern")})
+	f("nodes[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Nodes: []string{"a", "["}, NodeSyntax: new("pattern")})
+	f("node_syntax", window.ReasonUnknown, &dmtv1.QueryRequest{NodeSyntax: new("regexp")})
+	f("exclude[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Exclude: []string{"a", "["}, NodeSyntax: new("pattern")})
 	f("exclude[1]", window.ReasonBadGlob, &dmtv1.QueryRequest{Exclude: []string{"a", "[*"}})
 	f("group_by[0]", ReasonBadMetric, &dmtv1.QueryRequest{GroupBy: []string{"a b"}})
 	f("group_by[1]", window.ReasonConflict, &dmtv1.QueryRequest{GroupBy: []string{"a", "a"}})

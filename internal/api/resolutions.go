@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"fmt"
 
-	"google.golang.org/protobuf/proto"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -25,7 +23,7 @@ func resolutionsToProto(list []sketch.Resolution) *dmtv1.Resolutions {
 	for _, r := range list {
 		part := &dmtv1.Resolution{Explicit: r.Explicit, Count: r.Count, Share: float64(r.Count) / float64(max(1, total))}
 		if !r.Explicit {
-			part.Scale = proto.Int32(int32(r.Scale))
+			part.Scale = new(int32(r.Scale))
 		}
 		m.Parts = append(m.Parts, part)
 	}

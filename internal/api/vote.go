@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"math"
 
-	"google.golang.org/protobuf/proto"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -35,10 +33,10 @@ func voteToRequest(q window.Query, r *dmtv1.QueryRequest) {
 // voteToResponse copies the weighting of a to r, and leaves defaults unset.
 func voteToResponse(a window.Answer, r *dmtv1.QueryResponse) {
 	if a.Vote != window.PerValue {
-		r.Vote = proto.String(a.Vote.String())
+		r.Vote = new(a.Vote.String())
 	}
 	if a.MaxShare != 0 {
-		r.MaxShare = proto.String(a.MaxShare.String())
+		r.MaxShare = new(a.MaxShare.String())
 	}
 }
 

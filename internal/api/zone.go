@@ -6,8 +6,6 @@ import (
 	"strings"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -62,7 +60,7 @@ func zoneToRequest(q window.Query, r *dmtv1.QueryRequest) {
 
 func zoneToResponse(a window.Answer, r *dmtv1.QueryResponse) {
 	if a.Zone != "" {
-		r.Tz = proto.String(a.Zone)
+		r.Tz = new(a.Zone)
 	}
 	if a.UTCUntil != 0 {
 		r.UtcDaysUntil = TimeToProto(a.UTCUntil)

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
@@ -104,7 +103,7 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		res.CertificateEnds = timestamppb.New(s.tlsPolicy.certificates.Expiry())
 	}
 	if st.FailuresTolerated >= 0 {
-		res.FailuresTolerated = proto.Int32(int32(st.FailuresTolerated))
+		res.FailuresTolerated = new(int32(st.FailuresTolerated))
 	}
 	return res
 }

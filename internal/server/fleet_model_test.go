@@ -222,7 +222,7 @@ func (p fleetPoint) labels(target []string) []byte {
 // remoteWriteSeries encodes the point as a series of remote write.
 func (p fleetPoint) remoteWriteSeries(target []string) []byte {
 	h := &dto.Histogram{
-		SampleCount:  proto.Uint64(p.bins.total()),
+		SampleCount:  new(p.bins.total()),
 		SampleSum:    &p.sum,
 		PositiveSpan: []*dto.BucketSpan{{Offset: proto.Int32(1), Length: proto.Uint32(uint32(len(p.bins)))}},
 	}

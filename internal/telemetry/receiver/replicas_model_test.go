@@ -206,8 +206,7 @@ func runReplicaModel(t *testing.T, seed uint64) {
 	slices.SortStableFunc(requests, func(a, b modelRequest) int { return cmp.Compare(a.sentAt, b.sentAt) })
 
 	for _, r := range requests {
-		time.Sleep(time.Until(epoch.Add(r.sentAt)))
-		synctest.Wait()
+		synctest.Sleep(time.Until(epoch.Add(r.sentAt)))
 		s.send(r.series)
 		if changesLeader && random.IntN(40) == 0 {
 			s.restart()

@@ -45,8 +45,7 @@ func TestCallOptional_WaitsOnceForAHang(t *testing.T) {
 
 			synctest.Wait()
 			isBack.Store(true)
-			time.Sleep(pingTimeout)
-			synctest.Wait()
+			synctest.Sleep(pingTimeout)
 			wantOptionalCall(t.Context(), t, c, nil, 0)
 		}
 	})

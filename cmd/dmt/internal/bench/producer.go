@@ -175,8 +175,7 @@ func rejectionError(res *dmtv1.IngestResponse) error {
 // retryDelay returns how long to wait before retrying after err. If a retry cannot succeed, it
 // returns an error instead.
 func retryDelay(err error) (time.Duration, error) {
-	var busy overloadedError
-	if errors.As(err, &busy) {
+	if busy, ok := errors.AsType[overloadedError](err); ok {
 		return busy.retryAfter, nil
 	}
 	detail, _ := api.FromError(err)
