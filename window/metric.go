@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 )
 
@@ -235,7 +236,7 @@ func parseLabelValue(label, s string, limit int) (value, rest string, err error)
 				return "", "", inputErrorf("metric", ReasonBadMetric, `label %q: unknown escape, use \" \\ or \n`, label)
 			}
 			b.WriteByte(c)
-		case !IsPrintable(r):
+		case !unicode.IsPrint(r):
 			return "", "", inputErrorf("metric", ReasonBadMetric, "label %q: %U is not printable", label, r)
 		default:
 			b.WriteString(s[i : i+size])

@@ -124,6 +124,7 @@ func TestNewMetric(t *testing.T) {
 	f(`a "b" \c {}`, `a \"b\" \\c {}`)
 	f("two\nlines", `two\nlines`)
 	f("\x00\xff\u202e", "\uFFFD\uFFFD\uFFFD")
+	f("\U0001fae9", "\uFFFD") // an emoji of Unicode 16
 	f(strings.Repeat("x", 256), strings.Repeat("x", 256))
 	f(strings.Repeat("x", 257), strings.Repeat("x", 253)+"…")
 	f(strings.Repeat("ü", 200), strings.Repeat("ü", 126)+"…")
@@ -172,6 +173,7 @@ func TestCheckNode(t *testing.T) {
 	f("..", "")
 	f("**", "")
 	f("Knoten 7 ü 世界", "")
+	f("\U0001fae9", "")
 	f(strings.Repeat("x", MaxNodeBytes), "")
 	f("", ReasonEmpty)
 	f(strings.Repeat("x", MaxNodeBytes+1), ReasonTooLong)

@@ -2,10 +2,10 @@ package window
 
 import "slices"
 
-// IsPrintable reports whether a node ID or label value may contain r. It is unicode.IsPrint as of Unicode 15.0.
+// IsPrintable is unicode.IsPrint as of Unicode 15.0. It selects the characters that remain when any text is turned into
+// a label value, as by NewMetric. The tables of package unicode grow with Go, which would rename such a series.
 //
-// The tables of package unicode grow with the version of Go. But members must agree on the valid names whichever
-// version has compiled them, and the repaired name of a series must never change.
+// Validation does use those tables, because a stored name may come from any version of Go.
 func IsPrintable(r rune) bool {
 	if r <= '~' {
 		return r >= ' '

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
@@ -125,7 +126,7 @@ func (l *rowLabeller) metricForRow(cells []string) (string, error) {
 			continue
 		}
 		value, err := normaliseName(cells[c.columnIndex])
-		if err == nil && (len(value) > window.MaxLabelValueBytes || strings.ContainsFunc(value, func(r rune) bool { return r != '\n' && !window.IsPrintable(r) })) {
+		if err == nil && (len(value) > window.MaxLabelValueBytes || strings.ContainsFunc(value, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) })) {
 			err = fmt.Errorf("%.40q is longer than %d bytes or not printable", value, window.MaxLabelValueBytes)
 		}
 		if err != nil {
