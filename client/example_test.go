@@ -129,9 +129,7 @@ func ExampleClient() {
 
 // Err reports every rejected value, even if the Add method returns no error.
 func ExampleRecorder_Err() {
-	down, stop := startServer()
-	stop()
-	c, err := client.New([]string{down}, client.Options{})
+	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{}) // no cluster listens here
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -200,9 +198,7 @@ func ExampleRecorderOptions_spool() {
 
 // In a very hot loop, give each goroutine its own Local.
 func ExampleLocal() {
-	down, stop := startServer()
-	stop()
-	c, err := client.New([]string{down}, client.Options{})
+	c, err := client.New([]string{"127.0.0.1:1"}, client.Options{}) // no cluster listens here
 	if err != nil {
 		log.Fatal(err)
 	}
