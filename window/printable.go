@@ -5,7 +5,7 @@ import "slices"
 // IsPrintable is unicode.IsPrint as of Unicode 15.0. It selects the characters that remain when any text is turned into
 // a label value, as by NewMetric. The tables of package unicode grow with Go, which would rename such a series.
 //
-// Validation does use those tables, because a stored name may come from any version of Go.
+// CheckNode and the parsers accept later characters too, because a stored name may come from any version of Go.
 func IsPrintable(r rune) bool {
 	if r <= '~' {
 		return r >= ' '
