@@ -3,12 +3,10 @@ package main
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -17,20 +15,21 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
-	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// diffArgs holds the flags of "dmt diff" and "dmt explain". The current query and the base query are
+// comparisonArgs holds the flags that "dmt diff" and "dmt explain" share. The current query and the base query are
 // stored as API requests.
-type diffArgs struct {
+type comparisonArgs struct {
 	cli.RequestFlags
 	current, base                   dmtv1.QueryRequest
-	quantile                        float64
 	offset, readLevel, maxStaleness string
+}
+
+type diffArgs struct {
+	comparisonArgs
+	quantiles querycmd.Quantiles
 }
 
 func newDiffCmd(s cli.Streams) *cobra.Command {
@@ -38,18 +37,25 @@ func newDiffCmd(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "diff METRIC [BASE-METRIC]",
 		Short: "Compare two windows, two metrics or two nodes",
-		Long: `Diff compares the median of a metric, or another quantile, with a base. The base can be
-another window (--base-offset, or --base-from and --base-to), another metric (the second
-argument), other nodes (--base-node), or a combination. All other flags apply to both
-sides, also --hours and --except. With --period and no other base, the base is the
-period before. --base-offset moves a period by a fixed duration, not by the calendar.
+		Long: `Diff compares the median of a metric, or other quantiles, with a base. The base can be
+another window (--base-offset, or --base-from and --base-to), another metric or selector
+(the second argument), other nodes (--base-node), or a combination. All other flags apply
+to both sides, also --exclude, --hours and --except. With --period and no other base, the
+base is the period before. --base-offset moves a period by a fixed duration, not by the
+calendar.
 
 It prints the difference (current - base) and the ratio (current / base), each with a
 certified interval. The verdict is "up" or "down" if the intervals prove it, and
 "undecided" otherwise. The exit code is 3 if either side has no data.
 
-docs/querying.md describes the JSON output.`,
+A verdict on all values can hide a group: the median may be "down" while one route has
+become much slower. To compare two deploys, add groups, as with --group-by route or
+--by node. Each group and quantile then has its own verdict. The groups that went up come
+first, the largest ratio at the top, and then those with values on one side only.
+
+docs/querying.md has an example, and describes the JSON output.`,
 		Example: `  dmt diff latency_us --last 1h --base-offset 1d
+  dmt diff 'latency_us{*}' --last 1h --base-offset 1h --group-by route -q p50,p99
   dmt diff latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --base-from 2026-11-22T10:00Z --base-to 2026-11-22T11:00Z
   dmt diff latency_us --period 2026-11 --hours 'Mon-Fri 09:00-17:00' -q p99
   dmt diff latency_us --node web-1 --base-node web-2 -q 0.99
@@ -61,7 +67,12 @@ docs/querying.md describes the JSON output.`,
 		},
 	}
 	a.flags(cmd)
+	a.quantiles.Flag(cmd)
 	querycmd.HoursFlags(cmd, &a.current)
+	querycmd.ExcludeFlag(cmd, &a.current.Exclude)
+	cmd.Flags().StringSliceVar(&a.current.GroupBy, "group-by", nil, "compare each combination of values of these `labels`, and show the worst first")
+	querycmd.ByFlag(cmd, &a.current.By, "one comparison")
+	a.SpreadsheetFlag(cmd, "local times, a column for each label, and rounded numbers")
 	return cmd
 }
 
@@ -72,15 +83,13 @@ func oneOrTwoMetrics(cmd *cobra.Command, args []string) error {
 	return cli.ExactArgs("METRIC", "BASE-METRIC")(cmd, args)
 }
 
-func (a *diffArgs) flags(cmd *cobra.Command) {
+func (a *comparisonArgs) flags(cmd *cobra.Command) {
 	r, f := &a.current, cmd.Flags()
 	querycmd.WindowFlags(cmd, &a.Times, &r.Last, &r.From, &r.To, &r.Nodes, &r.NodeSyntax)
 	a.PeriodVar(cmd, &r.Period)
 	f.StringVar(&a.offset, "base-offset", "", "use the window this `duration` earlier as the base")
 	a.BaseWindowVars(cmd, &a.base.From, &a.base.To)
 	f.StringArrayVar(&a.base.Nodes, "base-node", nil, "node name or `glob` for the base; may be repeated")
-	a.quantile = 0.5
-	cli.QuantileVar(f, &a.quantile, "quantile", "q", "`quantile` to compare: 0 to 1, or a form like p99 or 99%")
 	querycmd.VoteFlags(cmd, r)
 	querycmd.FreshFlags(cmd, &a.readLevel, &a.maxStaleness)
 	a.RequestFlags.Flags(cmd)
@@ -94,7 +103,7 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		return err
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		d := diffResult{q: a.quantile, current: comparedQueryResult{nodes: current.Nodes}, base: comparedQueryResult{nodes: base.Nodes}}
+		d := diffResult{current: diffSide{query: current}, base: diffSide{query: base}}
 		var err1, err2 error
 		if d.current.result, err1 = c.Query(ctx, current); err1 != nil && !errors.Is(err1, client.ErrNoData) {
 			return err1
@@ -102,17 +111,14 @@ func runDiff(ctx context.Context, s cli.Streams, a *diffArgs) error {
 		if d.base.result, err2 = c.Query(ctx, base); err2 != nil && !errors.Is(err2, client.ErrNoData) {
 			return cli.WithHintOf(baseQueryError(err2), err1)
 		}
-		d.missingClusters = a.MissingClusters
-		unitOf := func(a window.Answer) plot.Unit { return plot.CommonUnit(a.Metric.Name(), a.AllUnits()) }
-		if err := plot.CheckComparable(unitOf(d.current.result), unitOf(d.base.result)); err != nil {
-			return err
-		}
+
 		if err := d.compare(); err != nil {
 			return err
 		}
-		if err := a.show(s, &d); err != nil {
+		if err := d.write(s, &a.Output); err != nil {
 			return err
 		}
+
 		d.noteCalendars(s.Err, &a.Output)
 		d.warnUnmatchedNodes(s.Err)
 		d.warnUnequalClusters(s.Err)
@@ -175,9 +181,17 @@ func (c *diffResult) noteCalendars(to io.Writer, o *cli.Output) {
 
 // warnUnmatchedNodes reports the names and patterns of both sides that match no node.
 func (c *diffResult) warnUnmatchedNodes(to io.Writer) {
-	querycmd.WarnUnmatched(to, c.current.result.Unmatched)
-	if !slices.Equal(c.base.nodes, c.current.nodes) || c.base.result.Metric != c.current.result.Metric {
-		querycmd.NoteMatches(to, "--base-node", c.base.result.Unmatched)
+	current, base := c.current.result, c.base.result
+
+	// An excluded node may well have values on one side only.
+	excludesFromBase := func(m window.NodeMatch) bool {
+		return m.Exclude && !slices.ContainsFunc(base.Unmatched, func(b window.NodeMatch) bool { return b.Exclude && b.Text == m.Text })
+	}
+	querycmd.WarnUnmatched(to, slices.DeleteFunc(slices.Clone(current.Unmatched), excludesFromBase))
+
+	if !slices.Equal(c.base.query.Nodes, c.current.query.Nodes) || base.Metric != current.Metric {
+		isExclusion := func(m window.NodeMatch) bool { return m.Exclude }
+		querycmd.NoteMatches(to, "--base-node", slices.DeleteFunc(slices.Clone(base.Unmatched), isExclusion))
 	}
 }
 
@@ -233,13 +247,17 @@ func (a *diffArgs) queries(now time.Time) (current, base window.Query, err error
 }
 
 // hasBase reports whether the arguments or a flag choose the base.
-func (a *diffArgs) hasBase() bool {
+func (a *comparisonArgs) hasBase() bool {
 	return a.offset+a.base.From+a.base.To != "" || len(a.base.Nodes) > 0 || a.base.Metric != a.current.Metric
 }
 
-func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
-	r.Quantiles, r.Read, r.MaxStaleness = []float64{a.quantile}, a.readLevel, a.maxStaleness
-	q, err := a.ReadQuery(r, now)
+func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query, err error) {
+	if r.Quantiles, err = a.quantiles.Parse(); err != nil {
+		return q, err
+	}
+	r.Read, r.MaxStaleness = a.readLevel, a.maxStaleness
+
+	q, err = a.ReadQuery(r, now)
 	if err == nil {
 		q.Span, err = q.Span.At(now)
 	}
@@ -262,141 +280,4 @@ func parseBaseOffset(offset string, s window.Span) (time.Duration, error) {
 		return 0, cli.BadFlagf("base-offset", "%s before %v is before the year 1", offset, s)
 	}
 	return d, nil
-}
-
-// comparedQueryResult is one of the two queries that "dmt diff" compares: the requested nodes and
-// the result.
-type comparedQueryResult struct {
-	nodes  []string
-	result window.Answer
-}
-
-// diffResult is the result of "dmt diff". The difference, ratio and verdict are set only if both
-// sides have data.
-type diffResult struct {
-	q               float64
-	current, base   comparedQueryResult
-	difference      *valueWithInterval
-	ratio           *valueWithInterval // nil if the base's interval contains 0
-	verdict         string
-	missingClusters []string // clusters that either side lacks
-}
-
-// compare computes the difference, ratio and verdict from the results of both sides.
-func (c *diffResult) compare() error {
-	if len(c.current.result.Results) == 0 || len(c.base.result.Results) == 0 {
-		return nil
-	}
-	current, ok1 := c.current.estimate(c.q)
-	base, ok2 := c.base.estimate(c.q)
-	if !ok1 || !ok2 {
-		return fmt.Errorf("the cluster's response lacks quantile %v", c.q)
-	}
-	c.difference, c.ratio, c.verdict = difference(current, base), ratio(current, base), diffVerdict(current, base)
-	return nil
-}
-
-func (s comparedQueryResult) estimate(q float64) (sketch.Estimate, bool) {
-	if len(s.result.Results) != 1 {
-		return sketch.Estimate{}, false
-	}
-	e, ok := s.result.Results[0].Quantile(q)
-	return e, ok && !e.Empty
-}
-
-// formatNodePatterns joins the query's node patterns with commas. It returns "*" if there are none.
-func (s comparedQueryResult) formatNodePatterns() string {
-	if len(s.nodes) == 0 {
-		return window.AllNodes
-	}
-	return strings.Join(s.nodes, ",")
-}
-
-// diffVerdict returns "up" or "down" if the two intervals do not overlap, and "undecided" otherwise.
-func diffVerdict(current, base sketch.Estimate) string {
-	switch {
-	case current.Lower.Cmp(base.Upper) > 0, current.AboveLower && current.Lower == base.Upper:
-		return "up"
-	case current.Upper.Cmp(base.Lower) < 0, base.AboveLower && current.Upper == base.Lower:
-		return "down"
-	}
-	return "undecided"
-}
-
-// show prints the comparison. If a side has no data, table and CSV output are empty, while JSON
-// still shows both sides.
-func (a *diffArgs) show(s cli.Streams, c *diffResult) error {
-	if a.Format == "json" {
-		return c.writeJSON(s.Out)
-	}
-	if c.difference == nil {
-		return nil
-	}
-	return a.Write(s.Out, diffTable(&a.Output, c), nil)
-}
-
-// diffTable returns a table with a row for each side, the difference, the ratio and the verdict.
-func diffTable(o *cli.Output, c *diffResult) cli.Table {
-	t := cli.Table{Header: []string{"", "metric", "from", "to", "node", "nodes", "count", "q", "value", "lower", "upper", "bound"}}
-	if o.Format == "csv" {
-		t.Header[0] = "side"
-	}
-	for _, s := range []struct {
-		name string
-		comparedQueryResult
-	}{{"current", c.current}, {"base", c.base}} {
-		r := s.result.Results[0]
-		e := window.QuantileEstimate{Q: c.q}
-		e.Estimate, _ = s.estimate(c.q) // diffResult.compare has already checked that the estimate exists
-		t.Add(append(append([]string{s.name, string(s.result.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.formatNodePatterns(),
-			o.NodeCount(r.Nodes, r.NodesUpperBound), strconv.FormatUint(r.Count, 10),
-			strconv.FormatFloat(c.q, 'g', -1, 64)}, o.Estimate(e.Estimate)...), querycmd.Bound(o, e))...)
-	}
-	for _, d := range []struct {
-		name string
-		*valueWithInterval
-	}{{"difference", c.difference}, {"ratio", c.ratio}} {
-		if d.valueWithInterval != nil {
-			t.Add(d.name, "", "", "", "", "", "", "", d.valueText(o), d.lower.text(o, -1), d.upper.text(o, 1), d.boundText(o))
-		}
-	}
-	t.Add("verdict", "", "", "", "", "", "", "", c.verdict)
-	if o.Format == "csv" { // every CSV row needs the same number of fields
-		last := len(t.Rows) - 1
-		t.Rows[last] = append(t.Rows[last], "", "", "")
-	}
-	return t
-}
-
-// writeJSON writes the comparison in the JSON format that docs/querying.md describes.
-func (c *diffResult) writeJSON(to io.Writer) error {
-	type comparedQueryJSON struct {
-		Nodes  []string        `json:"nodes"`
-		Answer json.RawMessage `json:"answer"`
-	}
-	object := struct {
-		Q               float64            `json:"q"`
-		Current         comparedQueryJSON  `json:"current"`
-		Base            comparedQueryJSON  `json:"base"`
-		Difference      *valueWithInterval `json:"difference"`
-		Ratio           *valueWithInterval `json:"ratio"`
-		Verdict         *string            `json:"verdict"`
-		MissingClusters []string           `json:"missing_clusters,omitempty"`
-	}{Q: c.q, Difference: c.difference, Ratio: c.ratio, MissingClusters: c.missingClusters}
-	for _, s := range []struct {
-		from comparedQueryResult
-		to   *comparedQueryJSON
-	}{{c.current, &object.Current}, {c.base, &object.Base}} {
-		answer, err := api.MarshalJSON(api.AnswerToProto(s.from.result))
-		if err != nil {
-			return err
-		}
-		*s.to = comparedQueryJSON{append([]string{}, s.from.nodes...), answer}
-	}
-	if c.verdict != "" {
-		object.Verdict = &c.verdict
-	}
-	e := json.NewEncoder(to)
-	e.SetEscapeHTML(false) // match the JSON output of "dmt query"
-	return e.Encode(object)
 }

@@ -50,6 +50,15 @@ func exactBounds(e sketch.Estimate) (lower, upper *big.Float) {
 	return lower, upper
 }
 
+// intervalOf returns the value and the bounds of e, or nil if it is Empty.
+func intervalOf(e sketch.Estimate) *valueWithInterval {
+	if e.Empty {
+		return nil
+	}
+	lower, upper := exactBounds(e)
+	return &valueWithInterval{bigNumber{toBigFloat(e.Value)}, bigNumber{lower}, bigNumber{upper}}
+}
+
 // difference returns current minus base, with bounds that hold for any values in the two intervals.
 func difference(current, base sketch.Estimate) *valueWithInterval {
 	minus := func(x, y *big.Float) bigNumber { return bigNumber{new(big.Float).SetPrec(exactBits).Sub(x, y)} }
@@ -98,6 +107,14 @@ func (i *valueWithInterval) isExact() bool {
 	return i.lower.Cmp(i.upper.Float) == 0 && (whole || i.lower.round(-1) == i.upper.round(1))
 }
 
+// estimate returns i for a table for people. The result is Empty if i is nil.
+func (i *valueWithInterval) estimate() sketch.Estimate {
+	if i == nil {
+		return sketch.Estimate{Empty: true}
+	}
+	return querycmd.EstimateOf(i.value.real(0), i.lower.real(-1), i.upper.real(1))
+}
+
 // isOpen reports whether either bound is infinite.
 func (i *valueWithInterval) isOpen() bool { return i.lower.IsInf() || i.upper.IsInf() }
 
@@ -133,6 +150,19 @@ func (x bigNumber) round(towards int) float64 {
 		return math.Nextafter(v, math.Inf(1))
 	}
 	return v
+}
+
+// real rounds x like round, but keeps all digits of an integer.
+func (x bigNumber) real(towards int) sketch.Real {
+	if i, accuracy := x.Int64(); accuracy == big.Exact && x.IsInt() {
+		return sketch.Int(i).Real()
+	}
+
+	n, err := sketch.Float(x.round(towards))
+	if err != nil {
+		return sketch.Inf(x.Sign())
+	}
+	return n.Real()
 }
 
 // integerText formats x as an integer with all its digits. It returns false unless x is an integer

@@ -74,7 +74,7 @@ func TestRatio_NeedsNonZeroBase(t *testing.T) {
 	f(between(1, 1), between(3, 3), 1.0/3, math.Nextafter(1.0/3, 1))
 }
 
-func TestDiffVerdict_NeighbouringBucketsDiffer(t *testing.T) {
+func TestJudgeChange_NeighbouringBucketsDiffer(t *testing.T) {
 	median := func(counts ...uint64) sketch.Estimate {
 		s, err := sketch.Explicit{Edges: []float64{0.25, 0.5, 1}, Counts: counts}.Sketch(sketch.DefaultPrecision)
 		if err != nil {
@@ -84,8 +84,8 @@ func TestDiffVerdict_NeighbouringBucketsDiffer(t *testing.T) {
 	}
 	fast, slow := median(0, 9, 0, 0), median(0, 0, 9, 0)
 
-	got := []string{diffVerdict(slow, fast), diffVerdict(fast, slow), diffVerdict(slow, slow)}
-	if want := []string{"up", "down", "undecided"}; !slices.Equal(got, want) {
+	got := []diffVerdict{judgeChange(slow, fast), judgeChange(fast, slow), judgeChange(slow, slow)}
+	if want := []diffVerdict{"up", "down", "undecided"}; !slices.Equal(got, want) {
 		t.Errorf("the verdicts on (0.25, 0.5] and (0.5, 1] are %q, want %q", got, want)
 	}
 }
@@ -112,7 +112,7 @@ func TestDifferenceAndRatio_ContainTheTrueValue(t *testing.T) {
 		if r := ratio(current, base); r != nil {
 			checkContains(t, "ratio", r, new(big.Rat).Quo(rational(x), rational(y)))
 		}
-		if v := diffVerdict(current, base); v == "up" && x.Cmp(y) <= 0 || v == "down" && x.Cmp(y) >= 0 {
+		if v := judgeChange(current, base); v == "up" && x.Cmp(y) <= 0 || v == "down" && x.Cmp(y) >= 0 {
 			t.Fatalf("%v to %v is %s", y, x, v)
 		}
 	})
@@ -136,7 +136,7 @@ func checkContains(t fataler, name string, i *valueWithInterval, truth *big.Rat)
 				}
 				text = strings.Trim(string(b), `"`)
 			}
-			if text == "" || text == "null" || strings.HasSuffix(text, "Inf") {
+			if text == "" || text == "null" || strings.HasSuffix(strings.ToLower(text), "inf") {
 				continue // an unbounded end contains every value
 			}
 			if shown := parseExact(t, text); shown.Cmp(truth)*towards < 0 {

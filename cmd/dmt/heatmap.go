@@ -152,7 +152,7 @@ func runWeekHeatmap(cmd *cobra.Command, s cli.Streams, a *heatmapArgs) error {
 			return err
 		}
 		if a.Data || err != nil {
-			return showAnswer(s, &a.Output, answer, err)
+			return showAnswer(s, &a.Output, answer, querycmd.Table(&a.Output, answer), err)
 		}
 
 		querycmd.PrintNotes(s.Err, &a.Output, answer)

@@ -51,10 +51,16 @@ func TestMain(m *testing.M) {
 	}
 	testscript.Main(m, map[string]func(){
 		"dmt": mainWithoutProgress, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer, "fake-prometheus": mainFakePrometheus,
+		"dmt-terminal": mainOnTerminal,
 	})
 }
 
 func mainWithoutProgress() { runProcess(0) }
+
+// mainOnTerminal prints what dmt would print on a terminal.
+func mainOnTerminal() {
+	os.Exit(run(context.Background(), os.Args[1:], cli.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr, OutTerminal: true}))
+}
 
 // TestScripts runs the command scripts in testdata/script.
 func TestScripts(t *testing.T) {

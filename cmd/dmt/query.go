@@ -29,7 +29,7 @@ import (
 type queryArgs struct {
 	cli.RequestFlags
 	request    dmtv1.QueryRequest
-	quantiles  []string
+	quantiles  querycmd.Quantiles
 	backupFile string
 	ranking    querycmd.Ranking // not for "dmt watch"
 }
@@ -42,6 +42,9 @@ func newQueryCmd(s cli.Streams) *cobra.Command {
 		Long: `Query prints quantiles of METRIC, each with an interval that is certain to contain the
 true value. Above the last edge of a classic histogram the interval is open, and is
 shown as, for example, "above 10".
+
+On a terminal, each group or step has one row, and each quantile a column with its unit
+and bound. A pipe gets one row for each quantile, with the same columns for every query.
 
 --sort and --top rank the results of --group-by or --by. With --step, they rank
 them over the whole window, and show all steps of the first --top groups.
@@ -59,6 +62,7 @@ votes.`,
   dmt query latency_us --node 'web-*' --by node --json
   dmt query latency_us --by node --sort p99 --top 3
   dmt query latency_us --last 90d --by hour
+  dmt query 'latency_us{*}' --last 7d --step 1d --group-by route -q p50,p99 --spreadsheet
   dmt query latency_us --from 2026-01-01 --step month -q p99
   dmt query latency_us --period 2026-11 --hours 'Mon-Fri 09:00-17:00'`,
 		SuggestFor: []string{"quantile", "percentile", "median", "top", "promql"},
@@ -72,6 +76,7 @@ votes.`,
 	a.addFlags(cmd)
 	querycmd.ByWeekFlag(cmd, &a.request.By, "one result per node, or per part of the week", "node", "hour", "weekday")
 	a.ranking.Flags(cmd)
+	a.SpreadsheetFlag(cmd, "local times, a column for each label and quantile, and rounded numbers")
 	a.PartialFlag(cmd, &a.Output)
 	cmd.Flags().StringVar(&a.backupFile, "file", "", "query this `backup` file instead of a cluster")
 	return cmd
@@ -84,7 +89,7 @@ func (a *queryArgs) addFlags(cmd *cobra.Command) {
 	querycmd.HoursFlags(cmd, &a.request)
 	querycmd.OffsetFlags(cmd, &a.request.Exclude, &a.request.Offset)
 	querycmd.AlignFlag(cmd, &a.request.Align, "outward", "strict")
-	f.StringSliceVarP(&a.quantiles, "quantile", "q", []string{"0.5"}, "`quantiles`: 0 to 1, or forms like p99 or 99%")
+	a.quantiles.Flag(cmd)
 	f.StringSliceVar(&a.request.GroupBy, "group-by", nil, "return one result per combination of values of these `labels`")
 	f.StringVar(&a.request.Step, "step", "", "return one result per step of this `duration`, or per calendar week, month, quarter or year")
 	f.StringVar(&a.request.Range, "range", "", "with --step: compute each result over this `duration`, ending with the step")
@@ -152,16 +157,24 @@ func (a *queryArgs) queryAndShow(s cli.Streams, q window.Query, source querycmd.
 		return err
 	}
 
-	err = showAnswer(s, &a.Output, answer, err)
+	err = showAnswer(s, &a.Output, answer, a.table(s, q, answer), err)
 	if note := a.ranking.Note(q, groups); note != "" {
 		cli.Notef(s.Err, "%s", note)
 	}
 	return err
 }
 
+// table lays out the result of q, or a part of it. Programs get the same columns for every query.
+func (a *queryArgs) table(s cli.Streams, q window.Query, answer window.Answer) cli.Table {
+	if a.IsForPeople(s) {
+		return querycmd.WideTable(&a.Output, q, answer)
+	}
+	return querycmd.Table(&a.Output, answer)
+}
+
 // showAnswer prints a query result to stdout and its notes to stderr. noData is the error of an empty result.
-func showAnswer(s cli.Streams, o *cli.Output, answer window.Answer, noData error) error {
-	if err := o.Write(s.Out, querycmd.Table(o, answer), api.AnswerToProto(answer)); err != nil {
+func showAnswer(s cli.Streams, o *cli.Output, answer window.Answer, t cli.Table, noData error) error {
+	if err := o.Write(s.Out, t, api.AnswerToProto(answer)); err != nil {
 		return err
 	}
 	querycmd.PrintNotes(s.Err, o, answer)
@@ -175,14 +188,9 @@ func showAnswer(s cli.Streams, o *cli.Output, answer window.Answer, noData error
 }
 
 // parseQuery builds the query from the flags and validates it.
-func (a *queryArgs) parseQuery(now time.Time) (window.Query, error) {
-	a.request.Quantiles = a.request.Quantiles[:0]
-	for _, text := range a.quantiles {
-		q, err := display.ParseQuantile(text)
-		if err != nil {
-			return window.Query{}, cli.Usagef("--quantile: %v", err)
-		}
-		a.request.Quantiles = append(a.request.Quantiles, q)
+func (a *queryArgs) parseQuery(now time.Time) (_ window.Query, err error) {
+	if a.request.Quantiles, err = a.quantiles.Parse(); err != nil {
+		return window.Query{}, err
 	}
 	// The cluster checks the step and alignment again, because the width of its finest bucket is
 	// not known here.
@@ -193,7 +201,10 @@ func (a *queryArgs) parseQuery(now time.Time) (window.Query, error) {
 func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Query) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		out := cli.NewAsyncWriter(s.Out)
-		w := querycmd.StreamWriter{PartWriter: cli.PartWriter{Output: &a.Output, To: out}}
+		w := querycmd.StreamWriter{
+			PartWriter: cli.PartWriter{Output: &a.Output, To: out},
+			Table:      func(part window.Answer) cli.Table { return a.table(s, q, part) },
+		}
 		head, err := w.WriteAll(c.QueryStream(ctx, q))
 		if werr := out.Close(); werr != nil {
 			return werr

@@ -41,7 +41,7 @@ var variableOutput = []struct{ command, pattern string }{
 	{`dmt changes`, `median ([\d.]+) ms → ([\d.]+) ms, p99 ([\d.]+) ms → ([\d.]+ m?s)$`},
 	{`dmt changes`, `^dmt explain \S+ -q (\S+) --from (\S+) --to (\S+) --base-from (\S+) --base-to (\S+)$`},
 	{`dmt changes`, `^The (p9[\d.]+) went from ([\d.]+) ms to ([\d.]+ m?s)\.`},
-	{`dmt query 'prometheus_`, `\* 1 (\d+ .*)$`},
+	{`dmt query 'prometheus_`, `^1 (\d+ .*)$`},
 }
 
 const (

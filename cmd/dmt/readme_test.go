@@ -76,9 +76,12 @@ func (b block) sessions() []session {
 // member as unreachable until the next check.
 var healthCommand = regexp.MustCompile(`^dmt (status|members)\b`)
 
+// terminalCommand matches the commands whose table has another form on the reader's terminal than in a pipe.
+var terminalCommand = regexp.MustCompile(`^dmt ((query|diff) [^|>]*)$`)
+
 // run runs the command in dir, and returns an error unless it prints the documented output.
 func (s session) run(dir string, members []string) error {
-	cmd := exec.Command("bash", "-c", onCluster(s.command, members))
+	cmd := exec.Command("bash", "-c", terminalCommand.ReplaceAllString(onCluster(s.command, members), "dmt-terminal $1"))
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "TZ=UTC", "DMT_ADDR="+members[0])
 	var notes lineBuffer

@@ -7,9 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
-	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -36,7 +34,7 @@ func (a *sloArgs) spreadsheet(r *sloReport) cli.Table {
 		whole = r.coverage.Span
 	}
 
-	sheet := sloSheet{report: r, zone: a.Location(), table: &t}
+	sheet := sloSheet{report: r, output: &a.Output, table: &t}
 	next := 0 // the index of the first result without a row
 	for _, total := range r.totals {
 		gaps := r.stepsOf(total).Gaps
@@ -58,7 +56,7 @@ func (a *sloArgs) spreadsheet(r *sloReport) cli.Table {
 // sloSheet adds the rows of a spreadsheet.
 type sloSheet struct {
 	report *sloReport
-	zone   *time.Location
+	output *cli.Output
 	table  *cli.Table
 }
 
@@ -90,31 +88,14 @@ func (s sloSheet) addVerdict(kind string, of sloTotal, span window.Span, count u
 	s.table.Add(row...)
 }
 
-// convertedName matches the names that a spreadsheet in English may turn into a number, a date, a time, a truth value
-// or an error, such as 007, 1e5, (5), MAR-1, 3pm, TRUE or #N/A.
-var convertedName = lazy.Regexp(`(?i)^ *(true|false|#.*|(` + monthNames + `|[ ,/(\p{Sc}-])*[0-9.](` + monthNames +
-	`|[ap]m?|[0-9.,:/%etz +)\p{Sc}-])*) *$`)
-
-const monthNames = `jan(uary)?|feb(ruary)?|mar(ch)?|apr(il)?|may|june?|july?|aug(ust)?|sep(t|tember)?|oct(ober)?|(nov|dec)(ember)?`
-
-// innerFormula matches a formula after a separator other than the comma. A spreadsheet that splits there ignores the
-// quotes of the cell, because they do not follow its own separator.
-var innerFormula = lazy.Regexp(`([;\t])([ "]*[-=+@])`)
-
-// keepAsText adds apostrophes where a spreadsheet would interpret a name. cli.Table escapes a formula at its start.
-func keepAsText(name string) string {
-	if convertedName().MatchString(name) && datafile.EscapeFormula(name) == name {
-		return "'" + name
-	}
-	return innerFormula().ReplaceAllString(name, "$1'$2")
-}
-
 // leadingCells returns the cells before the verdict.
 func (s sloSheet) leadingCells(kind string, of sloTotal, span window.Span) []string {
 	firstDay := time.Unix(span.From, 0).In(s.zoneOfDays(span.From)).Format(time.DateOnly)
 	lastDay := time.Unix(span.To-1, 0).In(s.zoneOfDays(span.To)).Format(time.DateOnly)
-	clock := func(t int64) string { return time.Unix(t, 0).In(s.zone).Format(time.DateTime) }
-	return []string{kind, firstDay, lastDay, clock(span.From), clock(span.To), keepAsText(display.Labels(of.labels)), keepAsText(of.node)}
+	return []string{
+		kind, firstDay, lastDay, s.output.Clock(span.From), s.output.Clock(span.To),
+		cli.KeepAsText(display.Labels(of.labels)), cli.KeepAsText(of.node),
+	}
 }
 
 // zoneOfDays returns the zone in which to date an end of a row. A UTC day keeps its date, or a month of old
@@ -126,5 +107,5 @@ func (s sloSheet) zoneOfDays(end int64) *time.Location {
 	if (hasUTCDays || hasMoved) && window.Day.Floor(end) == end {
 		return time.UTC
 	}
-	return s.zone
+	return s.output.Location()
 }

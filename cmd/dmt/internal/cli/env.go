@@ -100,7 +100,8 @@ const commandLineOnly = "command-line-only"
 // overriddenBy maps a flag to the flags that conflict with it. If one of those is on the command
 // line, the first flag's environment variable is ignored.
 var overriddenBy = map[string][]string{
-	"json": {"output", "save"}, "output": {"json", "save"}, "save": {"json", "output"}, "max-staleness": {"read"},
+	"json": {"output", "save", "spreadsheet"}, "output": {"json", "save", "spreadsheet"}, "save": {"json", "output"},
+	"max-staleness": {"read"},
 }
 
 // flagNames is a set of flag names.

@@ -50,10 +50,10 @@ func (o *Output) addMissingClusters(names []string) {
 
 // markPartial returns t with the column missing_clusters, if it is the CSV of a partial result.
 func (o *Output) markPartial(t Table) Table {
-	if o.Format != "csv" || len(o.MissingClusters) == 0 {
+	if o.Format != "csv" || len(o.MissingClusters) == 0 || len(t.Header) == 0 {
 		return t
 	}
-	marked := Table{Header: append(slices.Clip(t.Header), "missing_clusters")}
+	marked := Table{Header: append(slices.Clip(t.Header), "missing_clusters"), LabelColumns: t.LabelColumns}
 	for _, row := range t.Rows {
 		marked.Add(slices.Concat(row, make([]string, len(t.Header)-len(row)), []string{strings.Join(o.MissingClusters, " ")})...)
 	}

@@ -30,6 +30,9 @@ type Output struct {
 	UTC    bool   // show times in UTC in tables too; JSON and CSV always do
 	Times         // tables use the zone of --tz
 
+	// Spreadsheet asks for a CSV for people; see SpreadsheetFlag. Format is then csv.
+	Spreadsheet bool
+
 	// OffersValue makes Flags accept the format "value". All tables must then have the columns q, value and upper.
 	OffersValue     bool
 	hasUnknownValue bool
@@ -55,6 +58,11 @@ func (o *Output) Flags(cmd *cobra.Command) {
 	})
 }
 
+// IsForPeople reports whether the output is a table on a terminal, or a spreadsheet.
+func (o *Output) IsForPeople(s Streams) bool {
+	return o.Spreadsheet || o.Format == "table" && s.OutTerminal
+}
+
 const tableTimeLayout = "2006-01-02 15:04:05 -0700"
 
 // Time formats a Unix time: in the display zone in a table, and as RFC 3339 in UTC otherwise or
@@ -70,6 +78,9 @@ func (o *Output) Time(unix int64) string {
 type Table struct {
 	Header []string // column names in snake_case, as in JSON
 	Rows   [][]string
+
+	Caption      []string // lines above the header in text output
+	LabelColumns int      // number of leading columns that hold the values of labels
 }
 
 // Add adds a row.
@@ -148,8 +159,11 @@ func (o *Output) UnknownValueError() error {
 	return ExitError{Code: ExitUndecided, Err: errors.New("a quantile is unknown, because the senders' buckets give it no upper bound; -o csv has its lower bound")}
 }
 
-// WriteCSV writes the header and the rows.
+// WriteCSV writes the header and the rows. It writes nothing for a table without columns.
 func (t *Table) WriteCSV(w io.Writer) error {
+	if len(t.Header) == 0 {
+		return nil
+	}
 	if err := csv.NewWriter(w).WriteAll([][]string{lists.Map(t.Header, datafile.EscapeFormula)}); err != nil {
 		return err
 	}
@@ -176,7 +190,8 @@ func (t *Table) WriteRows(w io.Writer) error {
 				column = row[0]
 			}
 			escaped := datafile.EscapeFormula(cell)
-			if escaped != cell && (slices.Contains(textColumns, column) || !signedNumber().MatchString(cell)) {
+			isText := i < t.LabelColumns || slices.Contains(textColumns, column)
+			if escaped != cell && (isText || !signedNumber().MatchString(cell)) {
 				row[i] = escaped
 			}
 		}
@@ -194,7 +209,17 @@ func (t *Table) WriteText(w io.Writer) error {
 	if len(t.Rows) == 0 {
 		return nil
 	}
-	return new(columnWidths).write(w, t.textCells())
+	return t.writeAligned(w, new(columnWidths))
+}
+
+// writeAligned writes the caption, the header and the rows, and leaves the widths of the columns in widths.
+func (t *Table) writeAligned(w io.Writer, widths *columnWidths) error {
+	for _, line := range t.Caption {
+		if _, err := fmt.Fprintln(w, Cell(line)); err != nil {
+			return err
+		}
+	}
+	return widths.write(w, t.textCells())
 }
 
 // textCells returns the upper-case header and the escaped rows for text output.

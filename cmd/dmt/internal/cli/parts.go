@@ -40,7 +40,8 @@ func (w *PartWriter) Rows(t Table) error {
 	case w.outputStarted:
 		return w.columnWidths.write(w.To, t.textCells()[1:])
 	}
-	w.bufferedRows.Header, w.bufferedRows.Rows = t.Header, append(w.bufferedRows.Rows, t.Rows...)
+	t.Rows = append(w.bufferedRows.Rows, t.Rows...)
+	w.bufferedRows = t
 	if w.Output.Format == "csv" || len(w.bufferedRows.Rows) >= alignmentRows {
 		return w.writeBufferedRows()
 	}
@@ -58,7 +59,7 @@ func (w *PartWriter) writeBufferedRows() error {
 	case len(t.Rows) == 0:
 		return nil
 	}
-	return w.columnWidths.write(w.To, t.textCells())
+	return t.writeAligned(w.To, &w.columnWidths)
 }
 
 // Flush writes any buffered rows, or closes the JSON list.

@@ -25,7 +25,7 @@ func (n *CoarseNotes) Add(results []window.Result) {
 // Write prints the collected notes about wide intervals and inexact extremes. It omits a note if
 // the output format shows the same information.
 func (n *CoarseNotes) Write(to io.Writer, o *cli.Output) {
-	if n.hasInexactMinOrMax && o.Format == "csv" {
+	if n.hasInexactMinOrMax && o.Format == "csv" && !o.Spreadsheet {
 		cli.Notef(to, "min and max are only bounds in some or all rows; --json shows which")
 	}
 	ExplainWideIntervals(to, o, &n.widths)

@@ -14,8 +14,9 @@ import (
 // for the whole result.
 type StreamWriter struct {
 	cli.PartWriter
-	Coarse     CoarseNotes // notes for the results written so far
-	jsonSuffix []byte      // JSON text that follows the list of results
+	Table      func(window.Answer) cli.Table // lays out one part
+	Coarse     CoarseNotes                   // notes for the results written so far
+	jsonSuffix []byte                        // JSON text that follows the list of results
 }
 
 // WriteAll writes all parts of a streamed query result. It returns the first part, which has the
@@ -44,7 +45,7 @@ func (w *StreamWriter) WriteAll(parts func(func(window.Answer, error) bool)) (he
 
 func (w *StreamWriter) writeHeader(a window.Answer) error {
 	if w.Output.Format != "json" {
-		w.Header(Table(w.Output, a).Header)
+		w.Header(w.Table(a).Header)
 		return nil
 	}
 	b, err := api.MarshalJSON(api.AnswerToProto(a))
@@ -62,7 +63,7 @@ func (w *StreamWriter) writeHeader(a window.Answer) error {
 
 func (w *StreamWriter) writeResults(a window.Answer) error {
 	if w.Output.Format != "json" {
-		return w.Rows(Table(w.Output, a))
+		return w.Rows(w.Table(a))
 	}
 	for _, r := range api.AnswerToProto(a).GetResults() {
 		if err := w.JSON(r); err != nil {

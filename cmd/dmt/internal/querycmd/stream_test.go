@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
@@ -57,6 +58,13 @@ func inParts(a window.Answer, random *rand.Rand) iter.Seq2[window.Answer, error]
 	}
 }
 
+func newStreamWriter(o *cli.Output, to *bytes.Buffer) *StreamWriter {
+	return &StreamWriter{
+		PartWriter: cli.PartWriter{Output: o, To: to},
+		Table:      func(a window.Answer) cli.Table { return Table(o, a) },
+	}
+}
+
 func TestStreamWriter_MatchesUnstreamedOutput(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, format := range []string{"json", "csv", "table"} {
@@ -67,7 +75,7 @@ func TestStreamWriter_MatchesUnstreamedOutput(t *testing.T) {
 			if err := o.Write(&want, Table(o, a), api.AnswerToProto(a)); err != nil {
 				t.Fatal(err)
 			}
-			w := StreamWriter{PartWriter: cli.PartWriter{Output: o, To: &got}}
+			w := newStreamWriter(o, &got)
 			head, err := w.WriteAll(inParts(a, random))
 			if errors.Is(err, client.ErrNoData) != (nodes == 0) || nodes > 0 && err != nil || head.Metric != a.Metric {
 				t.Errorf("%s of %d nodes: %v, of %q", format, nodes, err, head.Metric)
@@ -83,7 +91,7 @@ func TestStreamWriter_MatchesUnstreamedOutput(t *testing.T) {
 func TestStreamWriter_KeepsColumnsAligned(t *testing.T) {
 	a := perNodeAnswer(12*alignedRows, false)
 	var got bytes.Buffer
-	w := StreamWriter{PartWriter: cli.PartWriter{Output: &cli.Output{Format: "table", UTC: true}, To: &got}}
+	w := newStreamWriter(&cli.Output{Format: "table", UTC: true}, &got)
 	if _, err := w.WriteAll(inParts(a, rand.New(rand.NewPCG(3, 4)))); err != nil {
 		t.Fatal(err)
 	}
@@ -105,7 +113,7 @@ func TestStreamWriter_LeavesFailedOutputUnterminated(t *testing.T) {
 	a := perNodeAnswer(5, false)
 	lost := errors.New("lost")
 	var got bytes.Buffer
-	w := StreamWriter{PartWriter: cli.PartWriter{Output: &cli.Output{Format: "json"}, To: &got}}
+	w := newStreamWriter(&cli.Output{Format: "json"}, &got)
 	_, err := w.WriteAll(func(yield func(window.Answer, error) bool) {
 		head := a
 		head.Results = nil
@@ -113,5 +121,41 @@ func TestStreamWriter_LeavesFailedOutputUnterminated(t *testing.T) {
 	})
 	if !errors.Is(err, lost) || !strings.Contains(got.String(), `"n4\t"`) || json.Valid(got.Bytes()) {
 		t.Errorf("%v, written: %s", err, &got)
+	}
+}
+
+// The caption, the header and the escaping of labels are the same, wherever the parts end.
+func TestStreamWriter_MatchesUnstreamedWideTable(t *testing.T) {
+	random := rand.New(rand.NewPCG(3, 4))
+	for _, o := range []*cli.Output{{Format: "table", UTC: true}, {Format: "csv", Spreadsheet: true, MissingClusters: []string{"us"}}} {
+		for _, step := range []time.Duration{0, 10 * time.Second} {
+			for _, nodes := range []int{0, 1, 50} {
+				q := window.Query{ByNode: true, GroupBy: []string{"x"}, Step: step}
+				a := perNodeAnswer(nodes, true)
+				for i := range a.Results {
+					a.Results[i].Labels[0].Value = "-5m"
+					if step > 0 && i == 30 {
+						a.Results[i].Span = window.Span{From: 20, To: 30}
+					}
+				}
+
+				var want, got bytes.Buffer
+				w := newStreamWriter(o, &got)
+				w.Table = func(a window.Answer) cli.Table { return WideTable(o, q, a) }
+				if err := o.Write(&want, w.Table(a), nil); err != nil {
+					t.Fatal(err)
+				}
+				if _, err := w.WriteAll(inParts(a, random)); err != nil && nodes > 0 {
+					t.Fatal(err)
+				}
+
+				if got.String() != want.String() || nodes == 0 && got.Len() > 0 {
+					t.Errorf("%s of %d nodes with the step %v:\n%.500s\nwant\n%.500s", o.Format, nodes, step, &got, &want)
+				}
+				if escaped := strings.Count(got.String(), "\n'-5m,"); o.Spreadsheet && escaped != nodes {
+					t.Errorf("the spreadsheet escapes %d of %d labels:\n%.500s", escaped, nodes, &got)
+				}
+			}
+		}
 	}
 }
