@@ -18,7 +18,11 @@ const (
 	MaxOutliers     = 10_000
 )
 
-// OutliersQuery requests the nodes that shift the overall median the most.
+// minGapValues is the number of values that a node needs for an Outlier.Gap. With a smaller number, a single slow
+// request makes an idle node an outlier. With a larger one, a slow node needs more traffic to be found.
+const minGapValues = 3
+
+// OutliersQuery requests the nodes whose medians lie furthest from that of a typical node.
 type OutliersQuery struct {
 	// Query selects the metric, the window, the nodes to compare, and the consistency level. A
 	// cluster ignores Zone. Check replaces Period by its span in Zone. It rejects quantiles, weighting, groups,
@@ -85,8 +89,7 @@ type Outliers struct {
 	// NodeMedian is the median of the ranked nodes' medians. MAD is the median absolute deviation
 	// of those medians from NodeMedian. Both are NaN if no node is ranked.
 	NodeMedian, MAD Interval
-	// List holds the ranked nodes that shift the overall median the most. OutliersQuery.Top limits
-	// its length.
+	// List holds the first ranked nodes; see Outlier.Gap for their order. OutliersQuery.Top limits its length.
 	List []Outlier
 	// Resolutions lists how many values, over all nodes, were measured at each scale. It is set
 	// only if coarse histograms give one of the computed medians a wide interval.
@@ -118,6 +121,13 @@ type Outlier struct {
 	// Distance is |Median - NodeMedian| / MAD, computed from the estimates; it has no certified
 	// interval. It is 0 if Median equals NodeMedian, and otherwise +Inf if MAD is 0.
 	Distance float64
+	// Gap is how far Median lies above that of the typical node, less a margin for chance, which narrows as
+	// Count grows. It is negative for a node below the typical one, and 0 if the margin covers the difference or
+	// the node has fewer than three values. It has no certified interval. A member before 0.11.0 leaves it NaN.
+	//
+	// The typical node is the middle one of the ranked nodes, or the lower of the middle two. Nodes are listed by
+	// descending |Gap|, then by the distance of their mean from the typical mean, and then by name.
+	Gap float64
 }
 
 // Interval is an estimate with its certified bounds, which are rounded outwards. A bound is
@@ -164,12 +174,10 @@ func absDifference(a, b sketch.Estimate) Interval {
 	return Interval{math.Abs(d.Value), max(0, d.Lower, -d.Upper), max(-d.Lower, d.Upper)}
 }
 
-// RankOutliers ranks nodes by how far they move the overall median, and breaks ties by name. The
-// ensemble e holds one sketch per node. The caller must fill in the result's metadata: the fields from
-// Metric to BucketsMerged, and Unmatched.
+// RankOutliers ranks nodes in the order that Outlier.Gap describes. The ensemble e holds one sketch per
+// node. The caller must fill in the result's metadata: the fields from Metric to BucketsMerged, and Unmatched.
 //
-// It returns pointers to the top nodes instead of filling List, so a large q.Top needs no large block of
-// memory. A node that drops out of the top keeps only its median.
+// It returns pointers to the top nodes instead of filling List, so a large q.Top needs no large block of memory.
 func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outliers, list []*Outlier) {
 	all := e.All()
 	o := Outliers{Nodes: len(nodes), Count: all.Count(), Median: all.Median(), NodeMedian: undefinedInterval(), MAD: undefinedInterval()}
@@ -179,22 +187,47 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outlie
 
 	precision := all.Sketch().Precision()
 	resolutions, limit := coarseResolutions(all, precision), intervalWidthLimitFor(precision)
+
 	medians := make([]sketch.Estimate, 0, len(nodes))
-	for i, node := range nodes {
-		others, p := e.Without(i), e.LeftOut()
-		if p.Count() < q.MinCount {
-			continue
-		}
-		n := &Outlier{Node: node, Count: p.Count(), Share: float64(p.Count()) / float64(o.Count), Median: p.Median(), Without: others.Median()}
-		n.Shift = subtractEstimates(o.Median, n.Without)
-		medians = append(medians, n.Median)
-		if list = append(list, n); len(list)/2 >= q.Top {
-			list = keepTopNodes(list, q.Top)
+	candidates := make([]outlierCandidate, 0, len(nodes))
+	for i := range nodes {
+		if values := e.Part(i); values.Count() >= q.MinCount {
+			medians = append(medians, values.Median())
+			candidates = append(candidates, newOutlierCandidate(i, values))
 		}
 	}
+	o.Ranked = len(candidates)
 
-	o.Ranked = len(medians)
-	list = keepTopNodes(list, q.Top)
+	typicalMedian := lowerMedian(medians, func(m sketch.Estimate) float64 { return m.Value.Float64() })
+	typicalMean := lowerMedian(candidates, func(c outlierCandidate) float64 { return c.mean })
+	slices.SortFunc(candidates, func(a, b outlierCandidate) int {
+		return cmp.Or(
+			cmp.Compare(math.Abs(b.gapFrom(typicalMedian)), math.Abs(a.gapFrom(typicalMedian))),
+			// Medians tie if values repeat, or lie in one bucket of a histogram. Means rarely do.
+			cmp.Compare(math.Abs(b.mean-typicalMean), math.Abs(a.mean-typicalMean)),
+			strings.Compare(nodes[a.index], nodes[b.index]),
+		)
+	})
+
+	// Ensemble.Without is fast only in the order of the nodes.
+	listedByIndex := make([]*Outlier, len(nodes))
+	for _, c := range candidates[:min(len(candidates), q.Top)] {
+		listedByIndex[c.index] = &Outlier{Node: nodes[c.index], Gap: c.gapFrom(typicalMedian)}
+		list = append(list, listedByIndex[c.index])
+	}
+	for i, n := range listedByIndex {
+		if n == nil {
+			continue
+		}
+		n.Without = e.Without(i).Median()
+		n.Shift = subtractEstimates(o.Median, n.Without)
+
+		values := e.Part(i)
+		n.Count = values.Count()
+		n.Share = float64(n.Count) / float64(o.Count)
+		n.Median = values.Median()
+	}
+
 	o.setMedianAndMAD(medians, list)
 	if limit.isExceededBy(o.Median) || slices.ContainsFunc(medians, limit.isExceededBy) ||
 		slices.ContainsFunc(list, func(n *Outlier) bool { return limit.isExceededBy(n.Without) }) {
@@ -203,13 +236,47 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outlie
 	return o, list
 }
 
-// keepTopNodes sorts the list by descending absolute shift, and truncates it to top nodes.
-func keepTopNodes(list []*Outlier, top int) []*Outlier {
-	slices.SortFunc(list, func(a, b *Outlier) int {
-		x, y := math.Abs(a.Shift.Value), math.Abs(b.Shift.Value)
-		return cmp.Or(cmp.Compare(y, x), strings.Compare(a.Node, b.Node))
-	})
-	return list[:min(len(list), top)]
+// outlierCandidate holds the figures by which a node is ranked.
+//
+// The shift of the overall median would be no good key. It moves in steps if values repeat, and a slow node with
+// little traffic shifts the median less than a busy node does by chance.
+type outlierCandidate struct {
+	index     int     // in the ensemble
+	low, high float64 // the range in which chance may have placed the node's median
+	mean      float64
+}
+
+func newOutlierCandidate(index int, values *sketch.Sketch) outlierCandidate {
+	c := outlierCandidate{index: index, low: math.Inf(-1), high: math.Inf(1), mean: values.Profile().Mean().Value.Float64()}
+	if values.Count() >= minGapValues {
+		// Whatever the distribution, the share of n values below its median has a standard deviation
+		// of at most 1/(2√n). The margin is twice that.
+		margin := min(0.5, 1/math.Sqrt(float64(values.Count())))
+		c.low = values.Quantile(0.5 - margin).Value.Float64()
+		c.high = values.Quantile(0.5 + margin).Value.Float64()
+	}
+	return c
+}
+
+// gapFrom returns the node's Outlier.Gap, which is finite.
+func (c outlierCandidate) gapFrom(typical float64) float64 {
+	nearest := min(max(typical, c.low), c.high)
+	return min(max(nearest-typical, -math.MaxFloat64), math.MaxFloat64)
+}
+
+// lowerMedian returns the middle value of a list, or the lower of the middle two. So if half of the nodes are slow,
+// those are the outliers. It returns NaN for an empty list.
+func lowerMedian[T any](list []T, valueOf func(T) float64) float64 {
+	if len(list) == 0 {
+		return math.NaN()
+	}
+
+	values := make([]float64, len(list))
+	for i, x := range list {
+		values[i] = valueOf(x)
+	}
+	slices.Sort(values)
+	return values[(len(values)-1)/2]
 }
 
 // setMedianAndMAD sets NodeMedian, MAD, and the Distance of each listed node.

@@ -110,6 +110,9 @@ func checkOutliers(t fatalReporter, q OutliersQuery, o Outliers, values map[stri
 			t.Fatalf("%s has %d values, share %v", n.Node, n.Count, n.Share)
 		}
 		checkContains(n.Node, n.Median, exactMedian(vs))
+		if math.IsNaN(n.Gap) || math.IsInf(n.Gap, 0) {
+			t.Fatalf("%s has the gap %v, want a finite one", n.Node, n.Gap)
+		}
 		if n.Without.Empty != (len(rest) == 0) || n.Without.Empty == n.Shift.Defined() {
 			t.Fatalf("%s: without %+v, shift %+v", n.Node, n.Without, n.Shift)
 		}
@@ -121,8 +124,7 @@ func checkOutliers(t fatalReporter, q OutliersQuery, o Outliers, values map[stri
 			}
 		}
 		if i > 0 {
-			before, now := math.Abs(o.List[i-1].Shift.Value), math.Abs(n.Shift.Value)
-			if before < now || before == now && o.List[i-1].Node >= n.Node {
+			if before, now := math.Abs(o.List[i-1].Gap), math.Abs(n.Gap); before < now {
 				t.Fatalf("%s (%v) is listed before %s (%v)", o.List[i-1].Node, before, n.Node, now)
 			}
 		}
@@ -141,8 +143,8 @@ func TestRankOutliers_BreaksTiesByName(t *testing.T) {
 	var got string
 	for _, n := range o.List {
 		got += n.Node
-		if n.Shift != (Interval{}) || n.Distance != 0 {
-			t.Errorf("%s: shift %+v, distance %v, want 0", n.Node, n.Shift, n.Distance)
+		if n.Shift != (Interval{}) || n.Distance != 0 || n.Gap != 0 {
+			t.Errorf("%s: shift %+v, distance %v, gap %v, want 0", n.Node, n.Shift, n.Distance, n.Gap)
 		}
 	}
 	if got != "abc" {

@@ -6,7 +6,6 @@ import (
 	"math/big"
 	"math/rand/v2"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -91,7 +90,7 @@ func checkRanking(t *testing.T, got window.Outliers, all []measurement) {
 		}
 	}
 	sorted := slices.IsSortedFunc(got.List, func(a, b window.Outlier) int {
-		return cmp.Or(cmp.Compare(math.Abs(b.Shift.Value), math.Abs(a.Shift.Value)), strings.Compare(a.Node, b.Node))
+		return cmp.Compare(math.Abs(b.Gap), math.Abs(a.Gap))
 	})
 	if !sorted {
 		t.Errorf("%v: the list is not in order", got.Span)

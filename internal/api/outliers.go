@@ -81,6 +81,9 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 		r.Outliers[i] = &dmtv1.Outlier{
 			Node: n.Node, Count: n.Count, Share: n.Share, Median: medianToProto(n.Median), Mads: floatToProto(n.Distance),
 		}
+		if !math.IsNaN(n.Gap) {
+			r.Outliers[i].Gap = new(n.Gap)
+		}
 		if n.Shift.Defined() {
 			r.Outliers[i].Without, r.Outliers[i].Shift = medianToProto(n.Without), intervalToProto(n.Shift, coarse)
 		}
@@ -137,7 +140,11 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 }
 
 func outlierFromProto(m *dmtv1.Outlier) (window.Outlier, error) {
-	n := window.Outlier{Node: m.GetNode(), Count: m.GetCount(), Share: m.GetShare()}
+	n := window.Outlier{Node: m.GetNode(), Count: m.GetCount(), Share: m.GetShare(), Gap: math.NaN()}
+	if m.Gap != nil {
+		n.Gap = m.GetGap()
+	}
+
 	var errs [4]error
 	n.Median, errs[0] = optionalEstimateFromProto("median.", m.GetMedian())
 	n.Without, errs[1] = optionalEstimateFromProto("without.", m.GetWithout())

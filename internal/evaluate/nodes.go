@@ -165,7 +165,7 @@ func (r Ranking) WithList() window.Outliers {
 	return r.Outliers
 }
 
-// Rank orders the collected nodes by their effect on the median. It needs neither the rows nor an
+// Rank orders the collected nodes with window.RankOutliers. It needs neither the rows nor an
 // open Evaluator. The ranking gets the metadata of an answer, and the units of the nodes.
 func (o *Outliers) Rank(q window.OutliersQuery, a window.Answer, units []string) (Ranking, error) {
 	if err := o.merger.memory.Need(querymem.Results, min(q.Top, len(o.ids)), int(unsafe.Sizeof(window.Outlier{}))); err != nil {

@@ -92,7 +92,6 @@ func (e *Ensemble) Without(i int) *Accumulator {
 				e.resultBuffer.Merge(e.sketchAt(k))
 			}
 		}
-		e.excludedSketch = e.sketchAt(i)
 		return e.resultBuffer
 	}
 	e.metadataBeforeSubtraction, e.excludedSketchIsSubtracted = all.metadata, true
@@ -103,9 +102,11 @@ func (e *Ensemble) Without(i int) *Accumulator {
 	return e.readableMergeOfAll()
 }
 
-// LeftOut returns the sketch that the last Without call excluded. It is read-only, and valid until
-// the next call of Without.
-func (e *Ensemble) LeftOut() *Sketch { return e.excludedSketch }
+// Part returns the i-th sketch. The result is read-only, and valid until the next call of a method of e.
+func (e *Ensemble) Part(i int) *Sketch {
+	e.restoreExcludedSketch() // sketchAt may overwrite it
+	return e.sketchAt(i)
+}
 
 // subtractableMetadata combines the counts, sums, extremes and scales of many sketches so that any
 // one sketch can be removed again. For that it keeps the two smallest minima, the two largest
@@ -228,7 +229,6 @@ func (e *Ensemble) mergeLayeredSketchesExcept(i int) *Accumulator {
 	for depth := 0; ; depth++ {
 		at := e.cachedMerges[depth]
 		if at.excludedTo-at.excludedFrom == 1 {
-			e.excludedSketch = e.sketchAt(i)
 			return at.merged
 		}
 		if depth+1 == len(e.cachedMerges) {

@@ -334,7 +334,7 @@ func TestLayers_EnsembleEqualsMergeOfOthers(t *testing.T) {
 		e := NewEnsemble(DefaultPrecision, parts)
 		for _, i := range slices.Concat(r.Perm(len(parts)), r.Perm(len(parts))) {
 			checkSameBytes(t, description, e.Without(i).Sketch(), mergeAll(slices.Delete(slices.Clone(parts), i, i+1)))
-			checkSameBytes(t, description+", left out", e.LeftOut(), parts[i])
+			checkSameBytes(t, description+", left out", e.Part(i), parts[i])
 		}
 		checkSameBytes(t, description+", all", e.All().Sketch(), mergeAll(parts))
 	})

@@ -7703,8 +7703,8 @@ type OutliersResponse struct {
 	// no node is ranked.
 	NodeMedian *Interval `protobuf:"bytes,13,opt,name=node_median,json=nodeMedian,proto3" json:"node_median,omitempty"`
 	Mad        *Interval `protobuf:"bytes,14,opt,name=mad,proto3" json:"mad,omitempty"`
-	// Sorted by effect on the median, largest first. Empty if there is no data or no node has enough
-	// values.
+	// Sorted by the absolute gap, largest first, and then by the distance of the node's mean from the
+	// typical mean. Empty if there is no data or no node has enough values.
 	Outliers []*Outlier `protobuf:"bytes,15,rep,name=outliers,proto3" json:"outliers,omitempty"`
 	// As in Result, for the values of all nodes.
 	Resolutions *Resolutions `protobuf:"bytes,16,opt,name=resolutions,proto3" json:"resolutions,omitempty"`
@@ -7920,7 +7920,11 @@ type Outlier struct {
 	Shift *Interval `protobuf:"bytes,6,opt,name=shift,proto3" json:"shift,omitempty"`
 	// The distance of the node's median from node_median, in units of mad. Null if mad is 0 and the
 	// distance is not.
-	Mads          *structpb.Value `protobuf:"bytes,7,opt,name=mads,proto3" json:"mads,omitempty"`
+	Mads *structpb.Value `protobuf:"bytes,7,opt,name=mads,proto3" json:"mads,omitempty"`
+	// How far the node's median lies above that of the typical node, less a margin for chance. It is
+	// negative below it, and 0 if the margin covers the difference or the node has fewer than three
+	// values. Absent before 0.11.0.
+	Gap           *float64 `protobuf:"fixed64,8,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8002,6 +8006,13 @@ func (x *Outlier) GetMads() *structpb.Value {
 		return x.Mads
 	}
 	return nil
+}
+
+func (x *Outlier) GetGap() float64 {
+	if x != nil && x.Gap != nil {
+		return *x.Gap
+	}
+	return 0
 }
 
 // Interval is an estimate whose true value always lies in [lower, upper]. The fields are numbers,
@@ -16761,7 +16772,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\x12A\n" +
 	"\x0eexpired_before\x18\x14 \x01(\v2\x1a.google.protobuf.TimestampR\rexpiredBefore\x127\n" +
 	"\tall_units\x18\x15 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\x12 \n" +
-	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hintJ\x04\b\x13\x10\x14\"\x83\x02\n" +
+	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hintJ\x04\b\x13\x10\x14\"\xa2\x02\n" +
 	"\aOutlier\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x12\x14\n" +
@@ -16769,7 +16780,9 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06median\x18\x04 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x06median\x122\n" +
 	"\awithout\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\awithout\x12&\n" +
 	"\x05shift\x18\x06 \x01(\v2\x10.dmt.v1.IntervalR\x05shift\x12*\n" +
-	"\x04mads\x18\a \x01(\v2\x16.google.protobuf.ValueR\x04mads\"\xfa\x01\n" +
+	"\x04mads\x18\a \x01(\v2\x16.google.protobuf.ValueR\x04mads\x12\x15\n" +
+	"\x03gap\x18\b \x01(\x01H\x00R\x03gap\x88\x01\x01B\x06\n" +
+	"\x04_gap\"\xfa\x01\n" +
 	"\bInterval\x12,\n" +
 	"\x05value\x18\x01 \x01(\v2\x16.google.protobuf.ValueR\x05value\x12,\n" +
 	"\x05lower\x18\x02 \x01(\v2\x16.google.protobuf.ValueR\x05lower\x12,\n" +
@@ -18227,6 +18240,7 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[89].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[90].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[91].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}

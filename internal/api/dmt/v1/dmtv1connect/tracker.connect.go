@@ -204,7 +204,7 @@ type TrackerClient interface {
 	// Import stores past scrapes, in each series only where it has no data. It is safe to repeat.
 	// Only "dmt import" calls it.
 	Import(context.Context, *v1.ImportRequest) (*v1.ImportResponse, error)
-	// Outliers ranks nodes by how much they shift the overall median.
+	// Outliers ranks nodes by how far their medians lie from that of a typical node.
 	Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error)
 	// Explain names the labels that account for the change of a quantile between two windows.
 	Explain(context.Context, *v1.ExplainRequest) (*v1.ExplainResponse, error)
@@ -1020,7 +1020,7 @@ type TrackerHandler interface {
 	// Import stores past scrapes, in each series only where it has no data. It is safe to repeat.
 	// Only "dmt import" calls it.
 	Import(context.Context, *v1.ImportRequest) (*v1.ImportResponse, error)
-	// Outliers ranks nodes by how much they shift the overall median.
+	// Outliers ranks nodes by how far their medians lie from that of a typical node.
 	Outliers(context.Context, *v1.OutliersRequest) (*v1.OutliersResponse, error)
 	// Explain names the labels that account for the change of a quantile between two windows.
 	Explain(context.Context, *v1.ExplainRequest) (*v1.ExplainResponse, error)
