@@ -35,14 +35,38 @@ func (r Ranked) Compare(o Ranked) int {
 	)
 }
 
-// OrderResults returns an ascending order of the results of a metric name. It sets the unit of their values.
+// WithMean returns q with the mean as a further statistic, if q allows one.
+//
+// Quantiles and extremes often tie: whole milliseconds repeat, and all values above the last edge of a histogram
+// look alike. The mean then still tells which result matters. It counts towards the limits of a query, so a
+// caller whose query is rejected with window.ReasonTooMany should run q itself.
+func WithMean(q window.Query) window.Query {
+	mean := window.Stat{Kind: window.Mean}
+	if !q.Weighs() && !slices.Contains(q.Stats, mean) {
+		q.Stats = append(slices.Clip(q.Stats), mean)
+	}
+	return q
+}
+
+// MeanOf returns the mean of a result, or 0 if its query had none.
+func MeanOf(r *window.Result) sketch.Real {
+	for i := range r.Stats {
+		if r.Stats[i].Kind == window.Mean {
+			return r.Stats[i].Value
+		}
+	}
+	return sketch.Real{}
+}
+
+// OrderResults returns an ascending order of the results of a metric name. It sets the unit of their values, and
+// breaks ties by their means; see WithMean.
 func OrderResults(name string, valueOf func(window.Result) Ranked) func(a, b window.Result) int {
 	return func(a, b window.Result) int {
 		x, y := valueOf(a), valueOf(b)
 		if !slices.Equal(a.Units, b.Units) {
 			x.Unit, y.Unit = CommonUnit(name, a.Units), CommonUnit(name, b.Units)
 		}
-		return x.Compare(y)
+		return cmp.Or(x.Compare(y), MeanOf(&a).Cmp(MeanOf(&b)))
 	}
 }
 

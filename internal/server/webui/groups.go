@@ -3,6 +3,7 @@ package webui
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/url"
 	"slices"
 	"strconv"
@@ -216,7 +217,16 @@ func (ui *UI) runGroupedQuery(ctx context.Context, q *dmtv1.QueryRequest, by []s
 			parsed.GroupBy = slices.Delete(slices.Clone(by), at, at+1)
 		}
 	}
-	return ui.Reader.Query(ctx, parsed, now)
+	return queryWithMeans(parsed, func(q window.Query) (window.Answer, error) { return ui.Reader.Query(ctx, q, now) })
+}
+
+// queryWithMeans runs a query whose results will be ranked. They have means unless they are too many; see plot.WithMean.
+func queryWithMeans[T any](q window.Query, run func(window.Query) (T, error)) (T, error) {
+	answer, err := run(plot.WithMean(q))
+	if input, ok := errors.AsType[*window.InputError](err); ok && input.Reason == window.ReasonTooMany {
+		return run(q)
+	}
+	return answer, err
 }
 
 // measuredSpan returns the span over which the rates of a are averaged. As on the first page, it excludes
@@ -272,7 +282,7 @@ func unknownLabels(groups []window.Result) (names []string) {
 	return names
 }
 
-// compareGroups orders groups by s, the highest first.
+// compareGroups orders groups by s, the highest first. The mean breaks ties of a quantile.
 func (s statistic) compareGroups(a, b group) int {
 	if s.isRate {
 		return cmp.Compare(b.Count, a.Count)
@@ -280,7 +290,10 @@ func (s statistic) compareGroups(a, b group) int {
 
 	x, _ := a.Quantile(s.q)
 	y, _ := b.Quantile(s.q)
-	return plot.RankEstimate(y, b.unit).Compare(plot.RankEstimate(x, a.unit))
+	return cmp.Or(
+		plot.RankEstimate(y, b.unit).Compare(plot.RankEstimate(x, a.unit)),
+		plot.MeanOf(&b.Result).Cmp(plot.MeanOf(&a.Result)),
+	)
 }
 
 // groupColumns returns the name of a group, and the columns of groupCells.

@@ -125,14 +125,20 @@ type nodeRow struct {
 // comparedNode refers to the figures of a nodeRow. There may be a million nodes, so it copies none.
 type comparedNode struct {
 	*window.Outlier
-	quantile *sketch.Estimate // the graphed one; nil if unknown
+	graphed *graphedFigures // nil if unknown
 }
 
-func (n comparedNode) quantileOrZero() sketch.Estimate {
-	if n.quantile == nil {
-		return sketch.Estimate{}
+// graphedFigures holds a node's graphed quantile, and the mean that breaks its ties.
+type graphedFigures struct {
+	quantile sketch.Estimate
+	mean     sketch.Real
+}
+
+func (n comparedNode) graphedOrZero() graphedFigures {
+	if n.graphed == nil {
+		return graphedFigures{}
 	}
-	return *n.quantile
+	return *n.graphed
 }
 
 // estimateNodeBuckets estimates the rows that a comparison of a result's nodes reads: one for each node and day,
@@ -172,27 +178,29 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	v := &nodesView{Omitted: max(0, len(o.Ranked)-maxNodeRows), expiredBefore: o.ExpiredBefore, Warnings: o.Warnings}
 
 	// The outliers have only the median of each node.
-	quantiles := make(map[string]*sketch.Estimate)
+	graphed := make(map[string]*graphedFigures)
 	if s.quantileOrMedian() != medianStatistic {
 		v.Quantile = s.String()
 
 		byNode := parsed.Query
 		byNode.ByNode = true
 		byNode.Quantiles = []float64{s.q}
-		a, err := ui.Reader.QueryParts(ctx, byNode, now, evaluate.Form{PartSize: evaluate.ResultsPerPart})
+		a, err := queryWithMeans(byNode, func(q window.Query) (evaluate.Parts, error) {
+			return ui.Reader.QueryParts(ctx, q, now, evaluate.Form{PartSize: evaluate.ResultsPerPart})
+		})
 		if err != nil {
 			return nil, err
 		}
 		for _, part := range a.All() {
 			for _, r := range part {
 				estimate, _ := r.Quantile(s.q)
-				quantiles[r.Node] = &estimate
+				graphed[r.Node] = &graphedFigures{estimate, plot.MeanOf(&r)}
 			}
 		}
 	}
 
-	// The sort is stable, so nodes with equal figures stay in the order of their effect on the median.
-	nodes := lists.Map(o.Ranked, func(n *window.Outlier) comparedNode { return comparedNode{n, quantiles[n.Node]} })
+	// The sort is stable, so nodes with equal figures stay in the order of the outliers.
+	nodes := lists.Map(o.Ranked, func(n *window.Outlier) comparedNode { return comparedNode{n, graphed[n.Node]} })
 	columns := nodeColumns(v.Quantile)
 	v.Columns = sortTable(nodes, columns, nodeOrder(form.Get("sort"), s, columns), func(by string) string {
 		return metricLink(form, "sort", by)
@@ -211,8 +219,8 @@ func (ui *UI) compareNodes(ctx context.Context, form url.Values, q *dmtv1.QueryR
 	for _, n := range nodes {
 		row := newNodeRow(*n.Outlier, form)
 		row.Service = services[n.Node]
-		if e := n.quantile; e != nil {
-			row.Quantile, row.QuantileWithin = display.Value(*e), display.Range(*e)
+		if g := n.graphed; g != nil {
+			row.Quantile, row.QuantileWithin = display.Value(g.quantile), display.Range(g.quantile)
 		}
 		v.Nodes = append(v.Nodes, row)
 	}
@@ -232,7 +240,10 @@ func nodeColumns(quantile string) []columnSpec[comparedNode] {
 		{title: "Share", isNumeric: true},
 	}
 	if quantile != "" {
-		compare := func(a, b comparedNode) int { return highestFirst(a.quantileOrZero(), b.quantileOrZero()) }
+		compare := func(a, b comparedNode) int {
+			x, y := a.graphedOrZero(), b.graphedOrZero()
+			return cmp.Or(highestFirst(x.quantile, y.quantile), y.mean.Cmp(x.mean))
+		}
 		columns = append(columns, columnSpec[comparedNode]{"quantile", "Node " + quantile, true, compare}, interval)
 	}
 

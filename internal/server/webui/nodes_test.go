@@ -153,3 +153,47 @@ func TestMetricPage_StatesTheMedianFirstAndNoInfiniteDistance(t *testing.T) {
 		}
 	})
 }
+
+// The slow node and its route come last by name. They differ from the others only between the median and the maximum.
+func TestNodesAndGroups_BreakTiesByTheMean(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		add := func(name string, values ...int64) {
+			for _, v := range values {
+				nodetest.Add(t, node, fmt.Sprintf("lat{route=%q}", name), name, v)
+			}
+		}
+		for i := range maxNodeRows {
+			add(fmt.Sprint("healthy-", i), 5, 5, 5, 5, 5, 100, 100)
+		}
+		add("fast", 1, 1, 1, 1, 1, 100, 100) // the first outlier
+		add("slow", 5, 5, 5, 5, 90, 100, 100)
+
+		for _, graph := range []string{"median", "p99"} {
+			page := wantPage(t, get, "/metric?metric=lat{*}&by=route&graph="+graph)
+			if got := nodeTable(page)[1][0]; got != "slow" {
+				t.Errorf("the first node by %s is %s, want slow", graph, got)
+			}
+			if got := tableRows(page, 1)[0]; got != `route="slow"` {
+				t.Errorf("the first group by %s is %s, want slow", graph, got)
+			}
+
+			_, legend, _ := strings.Cut(page, `id="legend"`)
+			if first, _, _ := strings.Cut(legend, "</li>"); !strings.Contains(first, "slow") {
+				t.Errorf("the first line by %s is %s, want slow", graph, first)
+			}
+		}
+	})
+}
+
+func TestQueryWithMeans_DoesWithoutBeyondTheLimit(t *testing.T) {
+	stats, err := queryWithMeans(window.Query{}, func(q window.Query) (int, error) {
+		if len(q.Stats) > 0 {
+			return 1, evaluate.LimitError("group_by", evaluate.MaxEstimates, "estimates")
+		}
+		return 0, nil
+	})
+	if stats != 0 || err != nil {
+		t.Errorf("queryWithMeans ends with %d statistics, %v, want none", stats, err)
+	}
+}

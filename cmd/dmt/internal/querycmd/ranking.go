@@ -18,7 +18,7 @@ import (
 )
 
 // Ranking holds --sort and --top, which order the groups of a query from the largest to the smallest. A
-// group is a combination of labels and a node.
+// group is a combination of labels and a node. Among equal values, the larger mean comes first.
 type Ranking struct {
 	cmd *cobra.Command
 	key string
@@ -108,24 +108,20 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 		return answer, 0, err
 	}
 
-	var first []window.Result
-	withLabel := make(map[string]window.Result) // the first group with a value of each label
-	answer, err = readParts(source(whole), func(results []window.Result) {
-		for _, result := range results {
-			for _, l := range result.Labels {
-				if _, ok := withLabel[l.Name]; !ok && l.Value != "" {
-					withLabel[l.Name] = result
-				}
-			}
-		}
+	ranked := whole
+	if r.key != "count" {
+		ranked = plot.WithMean(whole)
+	}
+	answer, groups, withLabel, err := r.rank(source(ranked))
+	if len(ranked.Stats) > len(whole.Stats) && isTooMany(err) {
+		answer, groups, withLabel, err = r.rank(source(whole))
+	}
 
-		groups += len(results)
-		first = append(first, results...)
-		if r.top > 0 && len(first)/2 > r.top { // sorting only now and then keeps the cost per result constant
-			first = r.cut(first)
-		}
-	})
-	answer.Results = r.cut(first)
+	// The user has not asked for a mean that only breaks ties.
+	for i, result := range answer.Results {
+		answer.Results[i].Stats = result.Stats[:len(whole.Stats)]
+	}
+
 	// Even without data, only the second result describes a calendar step.
 	if err != nil && !errors.Is(err, client.ErrNoData) || !q.HasSteps() || groups == 0 && q.CalendarStep == 0 {
 		return answer, groups, err
@@ -149,6 +145,39 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	})
 	answer.Results = slices.Concat(stepsByRank...)
 	return answer, groups, err
+}
+
+// rank reads the results of a query without steps. It returns the first groups in their order, the number of all
+// groups, and for each label the first group with a value of it.
+func (r *Ranking) rank(parts iter.Seq2[window.Answer, error]) (answer window.Answer, groups int, withLabel map[string]window.Result, err error) {
+	var first []window.Result
+	withLabel = make(map[string]window.Result)
+	answer, err = readParts(parts, func(results []window.Result) {
+		for _, result := range results {
+			for _, l := range result.Labels {
+				if _, ok := withLabel[l.Name]; !ok && l.Value != "" {
+					withLabel[l.Name] = result
+				}
+			}
+		}
+
+		groups += len(results)
+		first = append(first, results...)
+		if r.top > 0 && len(first)/2 > r.top { // sorting only now and then keeps the cost per result constant
+			first = r.cut(first)
+		}
+	})
+	answer.Results = r.cut(first)
+	return answer, groups, withLabel, err
+}
+
+// isTooMany reports whether a cluster or a backup has rejected a query for the size of its result.
+func isTooMany(err error) bool {
+	if refused, ok := errors.AsType[*client.RefusedError](err); ok {
+		return refused.Reason == window.ReasonTooMany
+	}
+	input, ok := errors.AsType[*window.InputError](err)
+	return ok && input.Reason == window.ReasonTooMany
 }
 
 // chooseSeries returns the window.Query.OnlySeries for a graph of the winners, or nil if they are too many.

@@ -1,6 +1,7 @@
 package querycmd
 
 import (
+	"errors"
 	"iter"
 	"slices"
 	"strconv"
@@ -51,6 +52,57 @@ func TestRanking_KeepsTheTopOfAStream(t *testing.T) {
 	if held := cap(answer.Results); held > 20 {
 		t.Errorf("Query held %d results, want at most 20", held)
 	}
+}
+
+// All nodes have the same median and maximum, but the last has the highest mean. The source rejects a query with
+// statistics if it has an error for that.
+func TestRanking_BreaksTiesByTheMean(t *testing.T) {
+	f := func(flag string, q window.Query, rejection error, want string) {
+		t.Helper()
+		var r Ranking
+		cmd := new(cobra.Command)
+		r.Flags(cmd)
+		q.ByNode = true
+		q.Quantiles = []float64{0.5}
+		if err := errors.Join(cmd.ParseFlags([]string{"--top=1", flag}), r.Apply(&q)); err != nil {
+			t.Fatal(err)
+		}
+
+		source := func(q window.Query) iter.Seq2[window.Answer, error] {
+			return func(yield func(window.Answer, error) bool) {
+				if len(q.Stats) > 0 && rejection != nil {
+					yield(window.Answer{}, rejection)
+					return
+				}
+
+				var answer window.Answer
+				for i, node := range []string{"a", "b", "slow"} {
+					values := sketch.NewAccumulator(sketch.DefaultPrecision)
+					s := sketch.New(sketch.DefaultPrecision)
+					s.AddIntN(1, uint64(10-i))
+					s.AddIntN(100, uint64(1+i))
+					values.Merge(s)
+
+					result := window.Result{Node: node}
+					q.Describe(&result, values)
+					answer.Results = append(answer.Results, result)
+				}
+				yield(answer, nil)
+			}
+		}
+		answer, groups, err := r.Query(source, q)
+		if err != nil || groups != 3 || answer.Results[0].Node != want || len(answer.Results[0].Stats) != len(q.Stats) {
+			t.Errorf("Query with %s = %+v of %d, %v, want %s with %d statistics", flag, answer.Results, groups, err, want, len(q.Stats))
+		}
+	}
+	f("--sort=p50", window.Query{}, nil, "slow")
+	f("--sort=max", window.Query{}, nil, "slow")
+	f("--sort=p50", window.Query{Stats: []window.Stat{{Kind: window.Mean}, {Kind: window.Sum}}}, nil, "slow")
+
+	f("--sort=p50", window.Query{}, &client.RefusedError{Reason: window.ReasonTooMany}, "a")
+	f("--sort=p50", window.Query{}, &window.InputError{Reason: window.ReasonTooMany}, "a")
+	f("--sort=p50", window.Query{Vote: window.PerNode}, errors.New("votes allow no statistics"), "a")
+	f("--sort=count", window.Query{}, errors.New("counts need no mean"), "a")
 }
 
 func TestWithoutSteps_FindsTheWindowFromOneSeries(t *testing.T) {
