@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // quantityPattern matches a number and its unit. The short exponent bounds the work of Convert.
@@ -18,14 +19,9 @@ var (
 
 const termExpression = `(\d+(?:\.\d+)?)(ns|us|µs|μs|ms|min|s|m|h|d)`
 
-var nanosecondsByUnit = map[string]int64{
-	"ns": 1, "us": 1e3, "µs": 1e3, "μs": 1e3, "ms": 1e6, "s": 1e9,
-	"m": 60e9, "min": 60e9, "h": 3600e9, "d": 86400e9,
-}
-
 // sizesByDimension lists the units that convert into each other, each as a multiple of the smallest.
 var sizesByDimension = []map[string]int64{
-	nanosecondsByUnit,
+	units.Nanoseconds,
 	{
 		"B": 1, "kB": 1e3, "KB": 1e3, "MB": 1e6, "GB": 1e9, "TB": 1e12, "PB": 1e15,
 		"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40,
@@ -49,7 +45,7 @@ func normaliseQuantity(text string) string {
 	sum := new(big.Rat)
 	for _, m := range termPattern().FindAllStringSubmatch(text, -1) {
 		term, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the syntax
-		term.Mul(term, big.NewRat(nanosecondsByUnit[m[2]], 1))
+		term.Mul(term, big.NewRat(units.Nanoseconds[m[2]], 1))
 		sum.Add(sum, term)
 	}
 	if text[0] == '-' {

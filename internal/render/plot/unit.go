@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -31,55 +32,45 @@ func unitWithSIPrefixes(symbols []string, index int) Unit {
 	return Unit{symbols[index], symbols, index}
 }
 
-// knownUnits maps the UCUM unit codes of OpenTelemetry and the name suffixes of Prometheus to
-// units.
+// knownUnits is keyed by the codes of units.Of.
 var knownUnits = map[string]Unit{
-	"ns": unitWithSIPrefixes(timeSymbols, 0), "nanoseconds": unitWithSIPrefixes(timeSymbols, 0),
-	"us": unitWithSIPrefixes(timeSymbols, 1), "microseconds": unitWithSIPrefixes(timeSymbols, 1),
-	"ms": unitWithSIPrefixes(timeSymbols, 2), "milliseconds": unitWithSIPrefixes(timeSymbols, 2),
-	"s": unitWithSIPrefixes(timeSymbols, 3), "seconds": unitWithSIPrefixes(timeSymbols, 3),
-	"By": unitWithSIPrefixes(byteSymbols, 0), "bytes": unitWithSIPrefixes(byteSymbols, 0),
-	"percent": {symbol: "%"}, "celsius": {symbol: "°C"},
+	"ns":      unitWithSIPrefixes(timeSymbols, 0),
+	"us":      unitWithSIPrefixes(timeSymbols, 1),
+	"ms":      unitWithSIPrefixes(timeSymbols, 2),
+	"s":       unitWithSIPrefixes(timeSymbols, 3),
+	"By":      unitWithSIPrefixes(byteSymbols, 0),
+	"percent": {symbol: "%"},
+	"celsius": {symbol: "°C"},
 }
 
 // maxUnitLength limits the length of an unrecognised unit, in characters. The unit is repeated at
 // every tick, so a longer one would narrow the chart.
 const maxUnitLength = 8
 
-// UnitOf returns the unit of a metric. It prefers the unit that the sender stated. Without one, it
-// uses the suffix of the metric name, such as _seconds.
+// UnitOf returns the unit of a metric, from the unit that its sender stated or else from its name; see units.Of.
 func UnitOf(name, stated string) Unit {
-	if stated == "" {
-		name = strings.TrimSuffix(name, "_total") // in Prometheus' names, it follows the unit
-		if at := strings.LastIndexByte(name, '_'); at >= 0 {
-			return knownUnits[name[at+1:]]
-		}
-		return Unit{}
-	}
-	if u, ok := knownUnits[stated]; ok {
+	code := units.Of(name, stated)
+	if u, ok := knownUnits[code]; ok {
 		return u
 	}
-	if stated == "1" || strings.HasPrefix(stated, "{") { // UCUM writes dimensionless units as "1" or in braces
-		return Unit{}
-	}
-	return Unit{symbol: truncateRunes(display.EscapeUnprintable(stated), maxUnitLength)}
+	return Unit{symbol: truncateRunes(display.EscapeUnprintable(code), maxUnitLength)}
 }
 
 // DistinctUnits returns the different units of a result of a metric name, given its window.Result.Units.
-func DistinctUnits(name string, stated []string) (units []Unit) {
+func DistinctUnits(name string, stated []string) (distinct []Unit) {
 	for _, text := range stated {
 		unit := UnitOf(name, text)
-		if !slices.ContainsFunc(units, func(u Unit) bool { return u.symbol == unit.symbol }) {
-			units = append(units, unit)
+		if !slices.ContainsFunc(distinct, func(u Unit) bool { return u.symbol == unit.symbol }) {
+			distinct = append(distinct, unit)
 		}
 	}
-	return units
+	return distinct
 }
 
 // CommonUnit returns the only one of DistinctUnits, or else the unknown unit.
 func CommonUnit(name string, stated []string) Unit {
-	if units := DistinctUnits(name, stated); len(units) == 1 {
-		return units[0]
+	if distinct := DistinctUnits(name, stated); len(distinct) == 1 {
+		return distinct[0]
 	}
 	return Unit{}
 }
@@ -93,7 +84,7 @@ func MixedUnits(name string, stated []string) []string {
 
 	// Stated units without a known symbol differ by their text, as {request} and {byte} do.
 	named := slices.DeleteFunc(slices.Clone(stated), func(text string) bool { return text == "" })
-	hasUnknown := slices.ContainsFunc(named, func(text string) bool { return !knownUnits[text].IsKnown() })
+	hasUnknown := slices.ContainsFunc(named, func(text string) bool { return !knownUnits[units.Of("", text)].IsKnown() })
 	switch {
 	case len(DistinctUnits(name, stated)) == 1 && (len(named) == 1 || !hasUnknown):
 		return nil
@@ -110,23 +101,23 @@ func CheckUnits(name string, stated []string) error {
 		stated = stated[1:]
 	}
 
-	units := MixedUnits(name, stated)
-	if units == nil {
+	mixed := MixedUnits(name, stated)
+	if mixed == nil {
 		return nil
 	}
 	message := fmt.Sprintf("%s has values of different units (%s), which cannot be merged: select one with unit=%q, or group by unit",
-		name, display.EscapeUnprintable(strings.Join(units, ", ")), units[0])
+		name, display.EscapeUnprintable(strings.Join(mixed, ", ")), mixed[0])
 	return &window.InputError{Field: "metric", Reason: window.ReasonMixedUnits, Message: message}
 }
 
 // UnitWarnings returns a sentence if values of an unknown unit are merged with others, given units that CheckUnits accepts.
 func UnitWarnings(name string, stated []string) []string {
-	units := MixedUnits(name, stated)
-	if units == nil {
+	mixed := MixedUnits(name, stated)
+	if mixed == nil {
 		return nil
 	}
 	return []string{fmt.Sprintf("some values of %s state no unit, and count as %s like the others; group by unit to see them apart",
-		name, display.EscapeUnprintable(units[0]))}
+		name, display.EscapeUnprintable(mixed[0]))}
 }
 
 // CheckComparable returns a *window.InputError if the two sides of a comparison are known to have different units.
@@ -145,7 +136,7 @@ func (u Unit) normalise(v float64) (converted float64, isTime bool) {
 		return v, false
 	}
 
-	_, isTime = nanosecondsByUnit[u.symbol]
+	_, isTime = units.Nanoseconds[u.symbol]
 	for _, sizes := range sizesByDimension {
 		if size, ok := sizes[u.symbol]; ok {
 			return v * float64(size), isTime
@@ -161,12 +152,7 @@ func (u Unit) IsTime() bool { return slices.Equal(u.symbolsWithSIPrefix, timeSym
 func (u Unit) IsKnown() bool { return u.symbol != "" }
 
 // Duration returns the duration of the value 1, or 0 unless u is a unit of time.
-func (u Unit) Duration() time.Duration {
-	if nanoseconds, isTime := u.normalise(1); isTime {
-		return time.Duration(nanoseconds)
-	}
-	return 0
-}
+func (u Unit) Duration() time.Duration { return units.Duration(u.symbol) }
 
 var numberPattern = lazy.Regexp(`-?\d+(,\d{3})*(\.\d+)?(e[-+]?\d+)?`)
 
