@@ -56,6 +56,21 @@ func BenchmarkHandle_AddInt(b *testing.B) {
 	})
 }
 
+// BenchmarkHandle_AddDuration records whole numbers in m_ns, and fractions in m_ms.
+func BenchmarkHandle_AddDuration(b *testing.B) {
+	vs := lognormal(1<<14, 1)
+	for _, metric := range []string{"m_ns", "m_ms"} {
+		b.Run(metric, func(b *testing.B) {
+			rec, _ := unregisteredSources(b)
+			h := rec.Metric(metric)
+			b.ReportAllocs()
+			for i := 0; b.Loop(); i++ {
+				h.AddDuration(time.Duration(vs[i%len(vs)]))
+			}
+		})
+	}
+}
+
 // BenchmarkLocal_AddInt measures the fastest path, with one Local per goroutine.
 func BenchmarkLocal_AddInt(b *testing.B) {
 	vs := lognormal(1<<14, 1)

@@ -18,7 +18,8 @@ var (
 	// ErrNoData is returned when no stored value matches a query. It equals window.ErrNoData.
 	ErrNoData = window.ErrNoData
 
-	// ErrUnknownMetric is returned when the cluster has no such metric. It equals
+	// ErrUnknownMetric is returned when the cluster has no such metric. Show or log the
+	// error, whose text suggests the likely one, such as name{*} for a name with labels. It equals
 	// window.ErrUnknownMetric.
 	ErrUnknownMetric = window.ErrUnknownMetric
 
@@ -40,7 +41,7 @@ var (
 // Reasons for lost values that the client detects itself. The cluster's reasons, such as "too_old",
 // "too_new" and "corrupt_sketch", are documented with its API.
 const (
-	ReasonBadMetric = api.ReasonBadMetric // the metric name or its labels are invalid
+	ReasonBadMetric = api.ReasonBadMetric // the metric name or its labels are invalid, or a duration has no unit
 	ReasonBadNode   = api.ReasonBadNode   // the node ID is empty, too long or not printable
 	ReasonNotFinite = api.ReasonNotFinite // the value is NaN or infinite
 	ReasonRange     = api.ReasonRange     // more than sketch.MaxCount values in one bucket, or a time out of range

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -32,6 +33,8 @@ const tallyThreshold = 4096
 // documentation. AddIntAt and AddAt take a timestamp from the caller instead.
 type Handle struct {
 	sender *sender // the recorder's sender; this copy saves a load for each value
+
+	timeUnit time.Duration // the duration of the value 1; 0 unless the metric has a unit of time
 
 	// lockFreeCounters counts integers without a lock. It is nil while the rate of values is low.
 	//
@@ -88,6 +91,9 @@ func (h *Handle) register() bool {
 
 // AddInt records v.
 func (h *Handle) AddInt(v int64) {
+	if h.discards() {
+		return
+	}
 	h.sender.prepareBucket()
 	if t := h.lockFreeCounters.Load(); t == nil || !t.Add(v) {
 		h.addUnderLock(v)
@@ -126,6 +132,9 @@ func (h *Handle) drainLockFreeCounters() *sketch.Tally {
 
 // AddInts records every value in vs. It is faster than calling AddInt for each.
 func (h *Handle) AddInts(vs []int64) {
+	if h.discards() {
+		return
+	}
 	h.sender.prepareBucket()
 	h.mu.Lock()
 	if !h.acceptsValues() {
@@ -139,7 +148,7 @@ func (h *Handle) AddInts(vs []int64) {
 // AddIntN records v n times, and does nothing if n is 0. The values are rejected if the bucket
 // would exceed sketch.MaxCount values.
 func (h *Handle) AddIntN(v int64, n uint64) {
-	if n == 0 {
+	if n == 0 || h.discards() {
 		return
 	}
 	h.sender.prepareBucket()
@@ -161,7 +170,7 @@ func (h *Handle) Add(f float64) error { return h.AddN(f, 1) }
 
 // AddN records f n times.
 func (h *Handle) AddN(f float64, n uint64) error {
-	if n == 0 {
+	if n == 0 || h.discards() {
 		return nil
 	}
 	h.sender.prepareBucket()
@@ -180,9 +189,40 @@ func (h *Handle) AddN(f float64, n uint64) error {
 	return nil
 }
 
+// AddDuration records d in the unit that the metric's name ends in: _ns, _us, _ms or _s, or spelled out as in
+// _seconds. It keeps fractions, so 1.5 ms in request_ms is 1.5. Like Add, it takes a lock for those.
+//
+// If the metric has no unit of time, the value is rejected with ReasonBadMetric, and Recorder.Flush and
+// Recorder.Err report the loss.
+func (h *Handle) AddDuration(d time.Duration) {
+	switch {
+	case h.discards():
+	case h.timeUnit == 0:
+		h.rejectDuration()
+	case d%h.timeUnit == 0:
+		h.AddInt(int64(d / h.timeUnit))
+	default:
+		_ = h.Add(float64(d) / float64(h.timeUnit)) // the quotient is finite, and any loss is recorded
+	}
+}
+
+// rejectDuration records the loss of a duration that the metric has no unit for.
+func (h *Handle) rejectDuration() {
+	h.mu.Lock()
+	e := &RefusedError{Reason: ReasonBadMetric, Field: "unit",
+		Message: h.metric.Name() + " has no unit of time, which AddDuration needs: end the name in _ns, _us, _ms or _seconds"}
+	if !h.acceptsValues() {
+		e = h.rejectErr
+	}
+	_ = h.unlockAndRejectValuesWithError(e, 1) // the loss is recorded, and AddDuration returns no error
+}
+
 // Adds records every finite value in fs. It is faster than calling Add for each. If any value is
 // NaN or infinite, Adds skips it and returns ErrNotFinite.
 func (h *Handle) Adds(fs []float64) (err error) {
+	if h.discards() {
+		return nil
+	}
 	h.sender.prepareBucket()
 	for len(fs) > 0 {
 		n := h.addUntilNonFinite(fs)

@@ -2,7 +2,9 @@ package client
 
 import (
 	"bytes"
+	"errors"
 	"math"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -154,4 +156,55 @@ func TestHandle_WeightedWithTime(t *testing.T) {
 			t.Errorf("rejected %v", s.Refused)
 		}
 	})
+}
+
+func TestHandle_AddDurationUsesTheUnitOfTheMetric(t *testing.T) {
+	c, cluster, _ := newTestClient(t, Options{})
+	r := c.Recorder("n", RecorderOptions{})
+	f := func(metric string, d time.Duration, want string) {
+		t.Helper()
+		r.AddDuration(metric, d)
+		flush(t, r)
+		if s, _ := cluster.mergeMetric(metric); s.Count() != 1 || s.Max().String() != want {
+			t.Errorf("AddDuration(%s, %v) records %d values up to %v, want %s", metric, d, s.Count(), s.Max(), want)
+		}
+	}
+	f("a_ms", 1500*time.Microsecond, "1.5")
+	f(`a_milliseconds{route="/a_s"}`, -2*time.Second, "-2000")
+	f("a_us", time.Nanosecond, "0.001")
+	f("a_seconds", 70*time.Millisecond, "0.07")
+	f("a_ns", math.MaxInt64, "9223372036854775807")
+	f(`b_ms{__res_unit="min"}`, 90*time.Second, "1.5")
+}
+
+func TestHandle_AddDurationNeedsAUnitOfTime(t *testing.T) {
+	c, cluster, _ := newTestClient(t, Options{})
+	r := c.Recorder("n", RecorderOptions{})
+	f := func(metric, wantMessage string) {
+		t.Helper()
+		r.AddDuration(metric, time.Second)
+		refused, ok := errors.AsType[*RefusedError](r.Flush(t.Context()))
+		if !ok || refused.Reason != ReasonBadMetric || refused.Values != 1 || !strings.Contains(refused.Message, wantMessage) {
+			t.Errorf("Flush after AddDuration(%s) = %v, want one value lost with %q", metric, refused, wantMessage)
+		}
+		if n := cluster.valueCount(metric); n != 0 {
+			t.Errorf("%s has %d values, want 0", metric, n)
+		}
+	}
+	f("latency", "latency has no unit of time")
+	f("size_bytes", "size_bytes has no unit of time")
+	f(`depth_ms{__res_unit="m"}`, "has no unit of time")
+	f("not valid_ms", "after the name")
+}
+
+func TestHandle_AddDurationDoesNotAllocate(t *testing.T) {
+	c, _, _ := newTestClient(t, Options{})
+	h := c.Recorder("n", RecorderOptions{}).Metric("m_ms")
+	allocations := testing.AllocsPerRun(1000, func() {
+		h.AddDuration(time.Millisecond)
+		h.AddDuration(1500 * time.Microsecond)
+	})
+	if allocations != 0 {
+		t.Errorf("AddDuration allocates %v times, want 0", allocations)
+	}
 }

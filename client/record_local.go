@@ -49,6 +49,11 @@ type flushedLocalValues struct {
 // Local returns a new Local for the calling goroutine. The goroutine must close it; until then it
 // takes as much memory as a Handle.
 func (h *Handle) Local() *Local {
+	if h.discards() {
+		// In the state after Close, AddInt always takes its slow path, and Flush and Close do nothing.
+		return &Local{closed: true, bufferedCount: localBufferLen, flushedValues: &flushedLocalValues{handle: h}}
+	}
+
 	h.recorder.openBufferCount.Add(1)
 	s := &flushedLocalValues{handle: h}
 	h.mu.Lock()
@@ -78,6 +83,9 @@ func (l *Local) AddInt(v int64) {
 // addSlow is the path of AddInt for a full buffer, a new bucket, or a value outside a burst.
 func (l *Local) addSlow(v int64) {
 	h := l.flushedValues.handle
+	if h.discards() {
+		return
+	}
 	if l.closed {
 		h.mu.Lock()
 		_ = h.unlockAndRejectValuesWithError(errAddedAfterClose, 1) // the loss is recorded, and AddInt cannot return an error

@@ -12,6 +12,7 @@ import (
 	"time"
 	"weak"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -107,6 +108,10 @@ func newRefusedError(err error, reason string) *RefusedError {
 // While Options.MaxMetrics are in use, a new metric gets the handle of its name with the label overflow="true".
 // A later call returns its own handle once there is room.
 func (r *Recorder) Metric(name string) *Handle {
+	if r.discards() {
+		return &discardHandle
+	}
+
 	r.mu.RLock()
 	h := r.handleByMetric[name]
 	r.mu.RUnlock()
@@ -163,6 +168,7 @@ func (r *Recorder) getOrCreateHandle(m window.Metric) *Handle {
 		// Clone the metric, which may be a substring that keeps a large string alive.
 		m = window.Metric(strings.Clone(string(m)))
 		h = &Handle{sender: r.sender, source: &r.sourceState, recorder: r, node: r.node, metric: m, rejectErr: r.nodeErr}
+		h.timeUnit = units.Duration(units.Of(m.Name(), m.Unit()))
 		h.lastUsedBucket = r.sender.metrics.bucket.Load()
 		h.isReleased.Store(true)
 	}
@@ -192,6 +198,9 @@ func (e *RefusedError) wrapIfAddedAfterClose() error {
 // AddInt records v for a metric. It looks up the handle on every call, so hot loops should keep the
 // handle from Metric instead.
 func (r *Recorder) AddInt(metric string, v int64) { r.Metric(metric).AddInt(v) }
+
+// AddDuration records d in the unit of the metric's name; see Handle.AddDuration.
+func (r *Recorder) AddDuration(metric string, d time.Duration) { r.Metric(metric).AddDuration(d) }
 
 // AddInts records every value in vs.
 func (r *Recorder) AddInts(metric string, vs []int64) { r.Metric(metric).AddInts(vs) }
@@ -239,6 +248,9 @@ func (r *Recorder) Node() string { return r.node }
 // RecorderOptions and a spool that cannot be opened or written. It returns nil if there is no such
 // problem.
 func (r *Recorder) Err() error {
+	if r.discards() {
+		return nil
+	}
 	err := r.lossesError()
 	if r.nodeErr != nil && err == nil {
 		err = r.nodeErr
@@ -250,6 +262,9 @@ func (r *Recorder) Err() error {
 // added before the call. If ctx ends first, an *UnsentError describes the pending values. Values
 // lost since the last Flush are reported as one or more joined *RefusedError.
 func (r *Recorder) Flush(ctx context.Context) error {
+	if r.discards() {
+		return nil
+	}
 	if r.closed.Load() || r.sender.isClosed() {
 		return ErrClosed
 	}
@@ -264,6 +279,9 @@ func (r *Recorder) Flush(ctx context.Context) error {
 // *UnsentError describes the pending values, which the client keeps sending until it is closed
 // itself. If ctx has no deadline, Options.CloseTimeout applies. A second Close returns ErrClosed.
 func (r *Recorder) Close(ctx context.Context) error {
+	if r.discards() {
+		return nil
+	}
 	if r.closed.Swap(true) || r.sender.isClosed() {
 		return ErrClosed
 	}

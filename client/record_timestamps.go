@@ -31,6 +31,9 @@ const timestampedBucketBytes = 12 << 10
 // block while more than half of Options.MaxPendingBytes is in use. They stop blocking if no batch
 // is acknowledged for 10 s.
 func (h *Handle) AddIntAt(t time.Time, v int64) {
+	if h.discards() {
+		return
+	}
 	if b, err := h.lockAndGetBucket(t, 1); err == nil {
 		b.recorder.AddInt(v)
 		h.unlockAndApplyBackpressure()
@@ -39,7 +42,7 @@ func (h *Handle) AddIntAt(t time.Time, v int64) {
 
 // AddIntNAt records v n times in the bucket that contains t. It does nothing if n is 0.
 func (h *Handle) AddIntNAt(t time.Time, v int64, n uint64) {
-	if n == 0 {
+	if n == 0 || h.discards() {
 		return
 	}
 	if b, err := h.lockAndGetBucket(t, n); err == nil {
@@ -53,7 +56,7 @@ func (h *Handle) AddAt(t time.Time, f float64) error { return h.AddNAt(t, f, 1) 
 
 // AddNAt records f n times in the bucket that contains t. It does nothing if n is 0.
 func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
-	if n == 0 {
+	if n == 0 || h.discards() {
 		return nil
 	}
 	// Validate first, so that no bucket is opened for an invalid value.
@@ -84,7 +87,7 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 // error.
 func (h *Handle) AddSketchAt(t time.Time, s *sketch.Sketch) error {
 	n := s.Count()
-	if n == 0 {
+	if n == 0 || h.discards() {
 		return nil
 	}
 	b, err := h.lockAndGetBucket(t, n)

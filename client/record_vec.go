@@ -57,6 +57,10 @@ func (r *Recorder) Vec(name string, labelNames ...string) *Vec {
 //
 // With the wrong number of values, the handle rejects all values, and Flush and Err report the loss.
 func (v *Vec) With(values ...string) *Handle {
+	if v.recorder.discards() {
+		return &discardHandle
+	}
+
 	var hash uint64
 	for _, value := range values {
 		hash = 31*hash + maphash.String(v.seed, value)

@@ -29,7 +29,7 @@ var remedyByNodeLoss = map[string]string{
 	api.ReasonTooManySeries:       "the agent has reached --max-series; raise it, or send fewer label sets",
 	api.ReasonBadLine:             "the agent has received invalid lines; its log quotes them with the cause",
 	api.ReasonKernelDropped:       "the agent's receive buffer was full, so datagrams were dropped; its log has the remedy",
-	api.ReasonBadMetric:           "the program uses an invalid metric name or label",
+	api.ReasonBadMetric:           "the program uses an invalid metric name or label, or adds durations to a name without a unit of time",
 	api.ReasonBadNode:             "the program uses an invalid node ID",
 	api.ReasonNotFinite:           "the program added NaN or an infinity",
 	api.ReasonRange:               "the program added too many values to one bucket, or a time that is out of range",
