@@ -152,7 +152,7 @@ func (a *retentionArgs) explainChange(s cli.Streams, tiers []client.KeptTier) (s
 			line := fmt.Sprintf("%s buckets %s: kept %s instead of %s", t.Width, part.scope, cmp.Or(part.next, "forever"), cmp.Or(part.prev, "forever"))
 			switch {
 			case part.to.After(part.from):
-				line += fmt.Sprintf("; data before %s is dropped immediately", a.Time(part.to.Unix()))
+				line += fmt.Sprintf("; data before %s is dropped immediately from this tier", a.Time(part.to.Unix()))
 			case !less && !part.to.IsZero():
 				line += fmt.Sprintf("; expired data before %s is not restored", a.Time(part.to.Unix()))
 			}

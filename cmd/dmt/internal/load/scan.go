@@ -62,6 +62,10 @@ func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tier
 	}
 	if tiers != nil {
 		target = ", " + describeTargetTiers(tiers, max(f.earliestTime, oldest), f.latestTime, now)
+		hasRule := cutoffOfRules(l.retentionRules, window.Metric(l.metric).Name(), now) > window.MinTime
+		if hasRule || f.hasMetricPerRow && len(l.retentionRules) > 0 {
+			target += `, unless "dmt retention rules" has a shorter age`
+		}
 	}
 	l.printNote("%s: %s; %s to %s%s", f.name, form, l.args.Time(f.earliestTime), l.args.Time(f.latestTime), target)
 	if f.expiredRowCount > 0 {
@@ -149,19 +153,37 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 	return "", nil, ctx.Err()
 }
 
-// describeTargetTiers describes the tiers that will store values with times from first to last.
+// describeTargetTiers describes the tiers that will store values with times from first to last, and their retention.
 // Each value goes to the finest tier that still retains its time. An empty range has expired.
 func describeTargetTiers(tiers window.Tiers, first, last, now int64) string {
 	finest, ok := tiers.Landing(last, now)
 	if !ok || last < first {
 		return "older than all retention"
 	}
-	coarsest, _ := tiers.Landing(max(first, tiers.MaxPast(now)), now)
-	if coarsest == finest {
-		return fmt.Sprintf("stored in the %s tier, kept %s", finest.Width, window.FormatKeep(finest.KeepNode))
+
+	text := fmt.Sprintf("stored in the %s tier", finest.Width)
+	if coarsest, _ := tiers.Landing(max(first, tiers.MaxPast(now)), now); coarsest != finest {
+		text = fmt.Sprintf("stored in the %s to %s tiers", finest.Width, coarsest.Width)
 	}
-	return fmt.Sprintf("stored in the %s to %s tiers, kept %s to %s", finest.Width, coarsest.Width,
-		window.FormatKeep(finest.KeepNode), window.FormatKeep(coarsest.KeepNode))
+
+	// A value outlives its first tier. It expires only with the widest, which has the longest retention.
+	widest := tiers[len(tiers)-1]
+	if finest.KeepNode != widest.KeepNode || finest.KeepFleet != widest.KeepFleet {
+		text += ", later in wider buckets"
+	}
+	text += ", kept " + describeKeep(widest.KeepFleet)
+	if widest.KeepNode != widest.KeepFleet {
+		text += " (by node " + describeKeep(widest.KeepNode) + ")"
+	}
+	return text
+}
+
+// describeKeep describes a retention, which counts from the time of a value and not from that of the load.
+func describeKeep(seconds int64) string {
+	if seconds == 0 {
+		return "forever"
+	}
+	return "until " + window.FormatKeep(seconds) + " old"
 }
 
 // rejectsFile is FILE.rejected.csv, which collects the invalid rows of an input file.
