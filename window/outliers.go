@@ -247,7 +247,7 @@ type outlierCandidate struct {
 }
 
 func newOutlierCandidate(index int, values *sketch.Sketch) outlierCandidate {
-	c := outlierCandidate{index: index, low: math.Inf(-1), high: math.Inf(1), mean: values.Profile().Mean().Value.Float64()}
+	c := outlierCandidate{index: index, low: math.Inf(-1), high: math.Inf(1), mean: estimateMean(values)}
 	if values.Count() >= minGapValues {
 		// Whatever the distribution, the share of n values below its median has a standard deviation
 		// of at most 1/(2√n). The margin is twice that.
@@ -256,6 +256,16 @@ func newOutlierCandidate(index int, values *sketch.Sketch) outlierCandidate {
 		c.high = values.Quantile(0.5 + margin).Value.Float64()
 	}
 	return c
+}
+
+// estimateMean returns the mean of a sketch that has values.
+func estimateMean(values *sketch.Sketch) float64 {
+	// A profile takes several times as long, which matters with a million nodes.
+	if exact, ok := values.Sum(); ok {
+		sum, _ := exact.Float64()
+		return sum / float64(values.Count())
+	}
+	return values.Profile().Mean().Value.Float64()
 }
 
 // gapFrom returns the node's Outlier.Gap, which is finite.
