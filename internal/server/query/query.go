@@ -321,7 +321,7 @@ func (r *Reader) MergedSketches(ctx context.Context, q window.Query, width windo
 	return runStreamingQuery(ctx, r, q, now, read, func(_ window.Query, rows []storage.Row) error { return send(rows) })
 }
 
-// RankNodes returns the nodes that shift the median of all nodes the most. The greater of q.Top and minTop limits
+// RankNodes returns the nodes that differ most from the typical node. The greater of q.Top and minTop limits
 // their number.
 func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (evaluate.Ranking, error) {
 	began := time.Now()
