@@ -1,12 +1,10 @@
 package window
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -17,10 +15,6 @@ const (
 	DefaultOutliers = 10
 	MaxOutliers     = 10_000
 )
-
-// minGapValues is the number of values that a node needs for an Outlier.Gap. With a smaller number, a single slow
-// request makes an idle node an outlier. With a larger one, a slow node needs more traffic to be found.
-const minGapValues = 3
 
 // OutliersQuery requests the nodes whose medians lie furthest from that of a typical node.
 type OutliersQuery struct {
@@ -121,12 +115,13 @@ type Outlier struct {
 	// Distance is |Median - NodeMedian| / MAD, computed from the estimates; it has no certified
 	// interval. It is 0 if Median equals NodeMedian, and otherwise +Inf if MAD is 0.
 	Distance float64
-	// Gap is how far Median lies above that of the typical node, less a margin for chance, which narrows as
-	// Count grows. It is negative for a node below the typical one, and 0 if the margin covers the difference or
-	// the node has fewer than three values. It has no certified interval. A member before 0.11.0 leaves it NaN.
+	// Gap is how far Median lies above that of the typical node, less a margin for chance. The margin narrows as
+	// Count grows, and widens with the number of nodes. Gap is negative for a node below the typical one, and 0 if
+	// the margin covers the difference or the node has one value. It has no certified interval. A member before
+	// 0.11.0 leaves it NaN.
 	//
-	// The typical node is the middle one of the ranked nodes, or the lower of the middle two. Nodes are listed by
-	// descending |Gap|, then by the distance of their mean from the typical mean, and then by name.
+	// The typical node is the middle one of the ranked nodes, where a node with fewer than 20 values counts less.
+	// Nodes are listed by descending |Gap|, then by the distance of their mean from the typical mean, and then by name.
 	Gap float64
 }
 
@@ -191,28 +186,23 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outlie
 	medians := make([]sketch.Estimate, 0, len(nodes))
 	candidates := make([]outlierCandidate, 0, len(nodes))
 	for i := range nodes {
-		if values := e.Part(i); values.Count() >= q.MinCount {
-			medians = append(medians, values.Median())
-			candidates = append(candidates, newOutlierCandidate(i, values))
+		values := e.Part(i)
+		if values.Count() < q.MinCount {
+			continue
 		}
+
+		medians = append(medians, values.Median())
+		c := newOutlierCandidate(i, values, len(nodes))
+		c.measureOthers(e.Without(i), len(nodes))
+		candidates = append(candidates, c)
 	}
 	o.Ranked = len(candidates)
-
-	typicalMedian := lowerMedian(medians, func(m sketch.Estimate) float64 { return m.Value.Float64() })
-	typicalMean := lowerMedian(candidates, func(c outlierCandidate) float64 { return c.mean })
-	slices.SortFunc(candidates, func(a, b outlierCandidate) int {
-		return cmp.Or(
-			cmp.Compare(math.Abs(b.gapFrom(typicalMedian)), math.Abs(a.gapFrom(typicalMedian))),
-			// Medians tie if values repeat, or lie in one bucket of a histogram. Means rarely do.
-			cmp.Compare(math.Abs(b.mean-typicalMean), math.Abs(a.mean-typicalMean)),
-			strings.Compare(nodes[a.index], nodes[b.index]),
-		)
-	})
+	sortByGap(candidates, nodes)
 
 	// Ensemble.Without is fast only in the order of the nodes.
 	listedByIndex := make([]*Outlier, len(nodes))
 	for _, c := range candidates[:min(len(candidates), q.Top)] {
-		listedByIndex[c.index] = &Outlier{Node: nodes[c.index], Gap: c.gapFrom(typicalMedian)}
+		listedByIndex[c.index] = &Outlier{Node: nodes[c.index], Gap: c.gap}
 		list = append(list, listedByIndex[c.index])
 	}
 	for i, n := range listedByIndex {
@@ -234,59 +224,6 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outlie
 		o.Resolutions = resolutions
 	}
 	return o, list
-}
-
-// outlierCandidate holds the figures by which a node is ranked.
-//
-// The shift of the overall median would be no good key. It moves in steps if values repeat, and a slow node with
-// little traffic shifts the median less than a busy node does by chance.
-type outlierCandidate struct {
-	index     int     // in the ensemble
-	low, high float64 // the range in which chance may have placed the node's median
-	mean      float64
-}
-
-func newOutlierCandidate(index int, values *sketch.Sketch) outlierCandidate {
-	c := outlierCandidate{index: index, low: math.Inf(-1), high: math.Inf(1), mean: estimateMean(values)}
-	if values.Count() >= minGapValues {
-		// Whatever the distribution, the share of n values below its median has a standard deviation
-		// of at most 1/(2√n). The margin is twice that.
-		margin := min(0.5, 1/math.Sqrt(float64(values.Count())))
-		c.low = values.Quantile(0.5 - margin).Value.Float64()
-		c.high = values.Quantile(0.5 + margin).Value.Float64()
-	}
-	return c
-}
-
-// estimateMean returns the mean of a sketch that has values.
-func estimateMean(values *sketch.Sketch) float64 {
-	// A profile takes several times as long, which matters with a million nodes.
-	if exact, ok := values.Sum(); ok {
-		sum, _ := exact.Float64()
-		return sum / float64(values.Count())
-	}
-	return values.Profile().Mean().Value.Float64()
-}
-
-// gapFrom returns the node's Outlier.Gap, which is finite.
-func (c outlierCandidate) gapFrom(typical float64) float64 {
-	nearest := min(max(typical, c.low), c.high)
-	return min(max(nearest-typical, -math.MaxFloat64), math.MaxFloat64)
-}
-
-// lowerMedian returns the middle value of a list, or the lower of the middle two. So if half of the nodes are slow,
-// those are the outliers. It returns NaN for an empty list.
-func lowerMedian[T any](list []T, valueOf func(T) float64) float64 {
-	if len(list) == 0 {
-		return math.NaN()
-	}
-
-	values := make([]float64, len(list))
-	for i, x := range list {
-		values[i] = valueOf(x)
-	}
-	slices.Sort(values)
-	return values[(len(values)-1)/2]
 }
 
 // setMedianAndMAD sets NodeMedian, MAD, and the Distance of each listed node.

@@ -91,6 +91,7 @@ func TestRankOutliers_OutliersComeFirst(t *testing.T) {
 		"half":              {{5, 1000, 20, false}, {5, 1000, 200, true}},
 		"two nodes":         {{1, 1000, 20, false}, {1, 1000, 200, true}},
 		"three nodes":       {{2, 1000, 20, false}, {1, 10, 200, true}},
+		"two values":        {healthy, {1, 2, 2000, true}},
 		"one value each":    {{30, 1, 20, false}, {1, 1, 400, true}},
 	}
 	measurements := map[string]measurement{
@@ -112,30 +113,47 @@ func TestRankOutliers_OutliersComeFirst(t *testing.T) {
 
 // Many nodes with few values have higher medians by chance than the node that is really slow.
 func TestRankOutliers_AllowsForChance(t *testing.T) {
-	checkOutliersLead(t, measureInSteps(1), 1, []nodeGroup{
-		{20, 1000, 20, false}, {50, 1, 20, false}, {50, 2, 20, false}, {100, 10, 20, false}, {1, 1000, 50, true},
-	})
+	for _, values := range []int{1, 2, 3, 4, 10} {
+		slow := nodeGroup{1, 2000, 300, true}
+		checkOutliersLead(t, measureInSteps(1), 1, []nodeGroup{{10, 1000, 200, false}, {300, values, 200, false}, slow})
+	}
+}
+
+// Most nodes have only answered one health check.
+func TestRankOutliers_IdleNodesAreNotTypical(t *testing.T) {
+	checkOutliersLead(t, measureInSteps(0.001), 0.2, []nodeGroup{{12, 1, 1, false}, {10, 1000, 100, false}, {1, 1000, 3, true}})
+}
+
+// The nodes differ a little, so most have a gap. That of a node must not vanish because only some of its values are slow.
+func TestRankOutliers_FindsPartlyHungNodes(t *testing.T) {
+	for _, hung := range []struct{ slow, fast int }{{58, 42}, {3, 1}, {2, 0}} {
+		names := []string{"hung"}
+		parts := []*sketch.Sketch{measureInSteps(1)(t, append(slices.Repeat([]float64{30_000}, hung.slow), slices.Repeat([]float64{100}, hung.fast)...))}
+		for i := range 30 {
+			names = append(names, fmt.Sprint("a", i))
+			parts = append(parts, measureInSteps(1)(t, slices.Repeat([]float64{100 + float64(i)}, 100)))
+		}
+
+		if first := findOutliers(OutliersQuery{Top: 1}, sketch.DefaultPrecision, names, parts).List[0]; first.Node != "hung" {
+			t.Errorf("with %d slow and %d fast values, the first node is %s, want hung", hung.slow, hung.fast, first.Node)
+		}
+	}
 }
 
 func TestRankOutliers_Gap(t *testing.T) {
-	// With 16 values, the margin reaches to the quartiles.
-	sixteenFrom := func(first float64) (values []float64) {
-		for i := range 16 {
-			values = append(values, first+float64(i))
-		}
-		return values
-	}
-	names := []string{"slow", "fast", "pair", "near", "same", "typical"}
+	repeat := func(v float64, n int) []float64 { return slices.Repeat([]float64{v}, n) }
+	names := []string{"slow", "fast", "pair", "single", "same", "typical"}
 	var parts []*sketch.Sketch
-	for _, values := range [][]float64{sixteenFrom(100), sixteenFrom(1), {90, 90}, sixteenFrom(45), {50, 50, 50}, {50, 50, 50}} {
+	for _, values := range [][]float64{repeat(100, 20), repeat(10, 20), repeat(120, 2), {60}, repeat(50, 100), repeat(50, 100)} {
 		parts = append(parts, measureInSteps(1)(t, values))
 	}
 
 	var got []string
 	for _, n := range findOutliers(OutliersQuery{Top: 10}, sketch.DefaultPrecision, names, parts).List {
-		got = append(got, fmt.Sprint(n.Node, " ", n.Gap))
+		got = append(got, fmt.Sprint(n.Node, " ", math.Round(n.Gap)))
 	}
-	if want := []string{"slow 53.75", "fast -37.75", "pair 0", "near 0", "same 0", "typical 0"}; !slices.Equal(got, want) {
+	// The pair counts only from the slow node's values on, which are too many of the others to be rare.
+	if want := []string{"slow 50", "fast -40", "pair 20", "single 0", "same 0", "typical 0"}; !slices.Equal(got, want) {
 		t.Errorf("nodes and gaps = %q, want %q", got, want)
 	}
 }
