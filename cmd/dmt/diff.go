@@ -51,7 +51,8 @@ certified interval. The verdict is "up" or "down" if the intervals prove it, and
 A verdict on all values can hide a group: the median may be "down" while one route has
 become much slower. To compare two deploys, add groups, as with --group-by route or
 --by node. Each group and quantile then has its own verdict. The groups that went up come
-first, the largest ratio at the top, and then those with values on one side only.
+first, and then those with values on one side only. The largest ratio is at the top, unless
+it rests on so few values that it may be chance.
 
 docs/querying.md has an example, and describes the JSON output.`,
 		Example: `  dmt diff latency_us --last 1h --base-offset 1d
@@ -254,6 +255,9 @@ func (a *comparisonArgs) hasBase() bool {
 func (a *diffArgs) parseComparedQuery(r *dmtv1.QueryRequest, now time.Time) (q window.Query, err error) {
 	if r.Quantiles, err = a.quantiles.Parse(); err != nil {
 		return q, err
+	}
+	if len(r.Quantiles) == 0 {
+		return q, cli.Usagef("--quantile is empty; pass one such as p99, or omit the flag for the median")
 	}
 	r.Read, r.MaxStaleness = a.readLevel, a.maxStaleness
 

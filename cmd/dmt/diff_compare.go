@@ -56,6 +56,7 @@ type quantileDiff struct {
 	difference    *valueWithInterval // nil if a side has no values
 	ratio         *valueWithInterval // nil too if the base's interval contains 0
 	verdict       diffVerdict
+	severity      float64 // orders equal verdicts
 }
 
 // compare pairs the results of both sides by their group, and sorts the groups.
@@ -81,6 +82,9 @@ func (c *diffResult) compare() error {
 		if err := c.compareGroup(g); err != nil {
 			if len(g.labels) > 0 {
 				err = fmt.Errorf("%s: %w", display.Labels(g.labels), err)
+			}
+			if c.current.query.ByNode {
+				err = fmt.Errorf("node %s: %w", g.node, err)
 			}
 			return err
 		}
@@ -119,6 +123,7 @@ func (c *diffResult) compareGroup(g *diffGroup) error {
 		d := quantileDiff{q: q, current: current, base: base, verdict: judgeChange(current, base)}
 		if !current.Empty && !base.Empty {
 			d.difference, d.ratio = difference(current, base), ratio(current, base)
+			d.severity = d.weighRise(g.current.Count, g.base.Count)
 		}
 		g.quantiles = append(g.quantiles, d)
 	}
@@ -149,20 +154,40 @@ func judgeChange(current, base sketch.Estimate) diffVerdict {
 	return diffUndecided
 }
 
-// worseFirst orders by the verdict, and then by the estimated rise.
+// worseFirst orders by the verdict, and then by the severity.
 func worseFirst(a, b quantileDiff) int {
 	return cmp.Or(
 		cmp.Compare(slices.Index(verdictsFromWorst, a.verdict), slices.Index(verdictsFromWorst, b.verdict)),
-		cmp.Compare(b.relativeRise(), a.relativeRise()),
+		cmp.Compare(b.severity, a.severity),
 	)
 }
 
-// relativeRise returns the difference as a multiple of the base's magnitude. Unlike the ratio, it also orders negative
-// values, and a base of 0. It is 0 if a side is empty or unknown.
-func (d quantileDiff) relativeRise() float64 {
-	current, base := d.current.Float64(), d.base.Float64()
-	if rise := (current - base) / math.Abs(base); !math.IsNaN(rise) {
+// fullEvidence is the number of standard errors from which a rise counts in full. With a smaller number, idle groups
+// lead by chance. With a larger one, busy groups precede others with a larger ratio.
+const fullEvidence = 3
+
+// weighRise returns a number that grows with the ratio, but less so if the counts are too small for it. It also
+// orders negative values, and a base of 0.
+func (d quantileDiff) weighRise(currentCount, baseCount uint64) float64 {
+	// A quantile beyond the last edge of a histogram may have risen by any amount.
+	if d.current.OpenAbove {
+		return math.Inf(1)
+	}
+
+	base := d.base.Float64()
+	rise := (d.current.Float64() - base) / math.Abs(base)
+	switch {
+	case math.IsNaN(rise):
+		return 0
+	case rise <= 0:
 		return rise
 	}
-	return 0
+
+	// With k values beyond it, the logarithm of a quantile of widely spread latencies has a variance of about 1/k.
+	beyond := func(count uint64) float64 { return max(1, float64(count)*min(d.q, 1-d.q)) }
+	standardError := math.Sqrt(1/beyond(currentCount) + 1/beyond(baseCount))
+
+	logRatio := math.Log1p(rise)
+	evidence := min(1, logRatio/standardError/fullEvidence)
+	return logRatio * evidence * evidence
 }

@@ -32,20 +32,20 @@ func drawGroupValues(t *rapid.T, centre float64, isWhole bool) []float64 {
 }
 
 // summarise returns the result of a query for sorted values. With edges, they arrive in a classic histogram.
-func summarise(t *rapid.T, values, edges, quantiles []float64) window.Result {
+func summarise(t fataler, values, edges, quantiles []float64) window.Result {
 	s := sketch.New(sketch.DefaultPrecision)
 	counts := make([]uint64, len(edges)+1)
 	for _, v := range values {
 		bucket, _ := slices.BinarySearch(edges, v)
 		counts[bucket]++
 		if err := s.Add(v); err != nil {
-			t.Fatal(err)
+			t.Fatalf("%v", err)
 		}
 	}
 	if edges != nil {
 		var err error
 		if s, err = (sketch.Explicit{Edges: edges, Counts: counts}).Sketch(sketch.DefaultPrecision); err != nil {
-			t.Fatal(err)
+			t.Fatalf("%v", err)
 		}
 	}
 
@@ -68,7 +68,7 @@ func exactQuantile(values []float64, q float64) *big.Rat {
 }
 
 // Every group of either side appears once. Its verdicts, differences and ratios agree with its exact quantiles, a clear
-// change is never undecided, and no group precedes a worse one.
+// change is never undecided, and no group precedes one with a worse verdict.
 func TestDiffResult_AgreesWithExactValues(t *testing.T) {
 	quantiles := []float64{0, 0.5, 0.875, 1}
 	rapid.Check(t, func(t *rapid.T) {
@@ -96,23 +96,19 @@ func TestDiffResult_AgreesWithExactValues(t *testing.T) {
 			t.Fatalf("got %d groups, %v, want %d", len(d.groups), err, len(valuesByRoute))
 		}
 
-		previousRank, previousRise := 0, math.Inf(1)
+		previousRank := 0
 		for _, g := range d.groups {
 			sides := valuesByRoute[g.labels[0].Value]
-			rank, rise := len(verdictsFromWorst), math.Inf(-1)
+			rank := len(verdictsFromWorst)
 			for _, c := range g.quantiles {
 				checkQuantileDiff(t, c, sides[0], sides[1], edges == nil)
-
 				rank = min(rank, slices.Index([]diffVerdict{"up", "only_in_current", "only_in_base", "undecided", "down"}, c.verdict))
-				if c.verdict == diffUp {
-					rise = max(rise, (c.current.Float64()-c.base.Float64())/math.Abs(c.base.Float64()))
-				}
 			}
 
-			if rank < previousRank || rise > previousRise {
-				t.Fatalf("%v with the rank %d and the rise %v follows a group with %d and %v", g.labels, rank, rise, previousRank, previousRise)
+			if rank < previousRank {
+				t.Fatalf("%v with the rank %d follows a group with %d", g.labels, rank, previousRank)
 			}
-			previousRank, previousRise = rank, rise
+			previousRank = rank
 		}
 	})
 }
@@ -141,16 +137,69 @@ func checkQuantileDiff(t *rapid.T, c quantileDiff, current, base []float64, isFi
 	}
 }
 
-func TestDiffResult_TiesGoToTheBusierGroup(t *testing.T) {
-	result := func(route string, count uint64, median int64) window.Result {
-		e := window.QuantileEstimate{Q: 0.5, Estimate: exactEstimate(sketch.Int(median))}
-		return window.Result{Labels: []window.Label{{Name: "route", Value: route}}, Count: count, Estimates: []window.QuantileEstimate{e}}
-	}
-	d := diffResult{current: diffSide{query: window.Query{Quantiles: []float64{0.5}}}}
-	d.current.result.Results = []window.Result{result("/a", 1, 2), result("/b", 900, 2)}
-	d.base.result.Results = []window.Result{result("/a", 1, 1), result("/b", 900, 1)}
+// routeChange describes the log-normal latencies of a route on both sides.
+type routeChange struct {
+	route         string
+	count         int
+	base, current float64 // medians
+}
 
-	if err := d.compare(); err != nil || d.groups[0].labels[0].Value != "/b" {
-		t.Errorf("compare() = %v, with %v first, want /b", err, d.groups[0].labels)
+// orderOfRoutes returns the routes in the order of a diff of their medians.
+func orderOfRoutes(t *testing.T, random *rand.Rand, sigma float64, edges []float64, changes []routeChange) (routes []string) {
+	d := diffResult{current: diffSide{query: window.Query{Quantiles: []float64{0.5}}}}
+	for _, c := range changes {
+		add := func(to *window.Answer, median float64) {
+			values := make([]float64, c.count)
+			for i := range values {
+				values[i] = median * math.Exp(sigma*random.NormFloat64())
+			}
+			r := summarise(t, values, edges, []float64{0.5})
+			r.Labels = []window.Label{{Name: "route", Value: c.route}}
+			to.Results = append(to.Results, r)
+		}
+		add(&d.base.result, c.base)
+		add(&d.current.result, c.current)
+	}
+
+	check(t, d.compare())
+	for _, g := range d.groups {
+		routes = append(routes, g.labels[0].Value)
+	}
+	return routes
+}
+
+func TestDiffResult_WorstComesFirst(t *testing.T) {
+	f := func(edges []float64, worstFirst ...routeChange) {
+		t.Helper()
+		var want []string
+		for _, c := range worstFirst {
+			want = append(want, c.route)
+		}
+
+		slices.Reverse(worstFirst)
+		if got := orderOfRoutes(t, rand.New(rand.NewPCG(1, 1)), 0, edges, worstFirst); !slices.Equal(got, want) {
+			t.Errorf("got the order %q, want %q", got, want)
+		}
+	}
+	f(nil, routeChange{"from zero", 300, 0, 1}, routeChange{"idle but hung", 3, 10, 3000}, routeChange{"slower", 300, 10, 15},
+		routeChange{"busy", 30_000, 10, 13}, routeChange{"negative", 300, -10, -9}, routeChange{"faster", 300, 10, 9}, routeChange{"fastest", 300, 10, 1})
+
+	// The estimate of an open interval is only its edge. Within buckets, many groups have the same ratio.
+	f([]float64{1, 2, 5, 10}, routeChange{"beyond the edge", 300, 7, 600}, routeChange{"busy", 9000, 1.9, 2.1},
+		routeChange{"quiet", 3000, 1.9, 2.1}, routeChange{"stuck", 300, 11, 900}, routeChange{"same", 300, 3, 3})
+}
+
+// Among 99 unchanged routes with few values, about half are up, and many by more than the route that is slower.
+func TestDiffResult_ChanceDoesNotBuryARegression(t *testing.T) {
+	for seed := range uint64(20) {
+		random := rand.New(rand.NewPCG(seed, 2))
+		changes := []routeChange{{"/pay", 2000, 90, 135}}
+		for i := range 99 {
+			changes = append(changes, routeChange{fmt.Sprint("/", i), []int{1, 3, 10, 30, 100}[i%5], 40, 40})
+		}
+
+		if place := 1 + slices.Index(orderOfRoutes(t, random, 0.6, nil, changes), "/pay"); place > 3 {
+			t.Errorf("seed %d: /pay has place %d, want one of the first three", seed, place)
+		}
 	}
 }

@@ -86,7 +86,7 @@ func (c *diffResult) groupTable(o *cli.Output) cli.Table {
 }
 
 // roundedChange returns the ratio and the difference for people. Between exact values they are exact too, although
-// a float may not hold them: 4/3 is shown as 1.333, and not as an interval around it.
+// a float may not hold them: a table shows 4/3 as 1.333, and not as an interval around it.
 func (d quantileDiff) roundedChange() (ratio, difference sketch.Estimate) {
 	ratio, difference = d.ratio.estimate(), d.difference.estimate()
 	if !d.current.Exact || !d.base.Exact {
@@ -94,7 +94,9 @@ func (d quantileDiff) roundedChange() (ratio, difference sketch.Estimate) {
 	}
 
 	if short, err := sketch.ParseNumber(strconv.FormatFloat(ratio.Float64(), 'g', 4, 64)); err == nil && !ratio.OpenBelow && !ratio.OpenAbove {
-		ratio = sketch.Estimate{Value: short, Lower: short, Upper: short, Exact: true}
+		ratio.Value, ratio.Exact = short, true
+		ratio.Lower, _ = display.RoundOutwards(ratio.Lower, ratio.Lower)
+		_, ratio.Upper = display.RoundOutwards(ratio.Upper, ratio.Upper)
 	}
 	difference.Exact = !difference.OpenBelow && !difference.OpenAbove
 	return ratio, difference
@@ -135,7 +137,7 @@ func (c *diffResult) singleTable(o *cli.Output) cli.Table {
 	if o.Format == "csv" {
 		t.Header[0] = "side"
 	}
-	d := c.groups[0].worst
+	d := c.groups[0].quantiles[0]
 
 	addSide := func(name string, s diffSide, e sketch.Estimate) {
 		r := s.result.Results[0]
@@ -214,7 +216,7 @@ func (c *diffResult) writeJSON(to io.Writer, missingClusters []string) error {
 	case !c.isSingle():
 		object.Comparisons = c.comparisonsToJSON()
 	case c.hasBothSides():
-		object.Q, object.changeJSON = &c.current.query.Quantiles[0], new(c.groups[0].worst.toJSON())
+		object.Q, object.changeJSON = &c.current.query.Quantiles[0], new(c.groups[0].quantiles[0].toJSON())
 	default:
 		object.Q, object.changeJSON = &c.current.query.Quantiles[0], new(changeJSON)
 	}

@@ -46,8 +46,8 @@ shown as, for example, "above 10".
 On a terminal, each group or step has one row, and each quantile a column with its unit
 and bound. A pipe gets one row for each quantile, with the same columns for every query.
 
---sort and --top rank the results of --group-by or --by, and equal ones by their mean.
-With --step, they rank over the whole window, and show all steps of the first --top groups.
+--sort and --top rank the results of --group-by or --by. With --step, they rank
+them over the whole window, and show all steps of the first --top groups.
 
 --period, --hours, --except, --by hour, --by weekday, and the steps week, month, quarter
 and year follow the calendar of --tz, or else of the local zone. With one of them, all

@@ -77,7 +77,7 @@ func (b block) sessions() []session {
 var healthCommand = regexp.MustCompile(`^dmt (status|members)\b`)
 
 // terminalCommand matches the commands whose table has another form on the reader's terminal than in a pipe.
-var terminalCommand = regexp.MustCompile(`^dmt ((query|diff) [^|>]*)$`)
+var terminalCommand = regexp.MustCompile(`(?m)^dmt ((query|diff) [^|>\n]*)$`)
 
 // run runs the command in dir, and returns an error unless it prints the documented output.
 func (s session) run(dir string, members []string) error {
