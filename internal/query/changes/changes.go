@@ -141,9 +141,6 @@ func (search Search) Detect(steps []Step) []Shift {
 			}
 
 			shifts = append(shifts, t.shiftOf(s, score, search.Span))
-			if s.kind == EndedRise {
-				t.incidents = append(t.incidents, s)
-			}
 		}
 	}
 

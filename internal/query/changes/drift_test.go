@@ -85,14 +85,17 @@ func systemMetrics(b *testing.B, maxRatio float64, valuesPerStep ...int) driftSo
 func BenchmarkDetect_RealDrift(b *testing.B) {
 	const names, doubled = 300, 3
 	for _, c := range []struct {
-		name string
-		draw driftSource
+		name    string
+		draw    driftSource
+		history int // minutes
 	}{
-		{"round trips", roundTrips(b)},
-		{"systems within 2x", systemMetrics(b, 2, 30, 120, 600)},
-		{"systems within 2x, few values", systemMetrics(b, 2, 5)},
-		{"systems within 3x", systemMetrics(b, 3, 30, 120, 600)},
-		{"systems with incidents", systemMetrics(b, math.Inf(1), 30, 120, 600)},
+		{"round trips", roundTrips(b), historyMinutes},
+		{"systems within 2x", systemMetrics(b, 2, 30, 120, 600), historyMinutes},
+		{"systems within 2x, few values", systemMetrics(b, 2, 5), historyMinutes},
+		{"systems within 3x", systemMetrics(b, 3, 30, 120, 600), historyMinutes},
+		{"systems with incidents", systemMetrics(b, math.Inf(1), 30, 120, 600), historyMinutes},
+		{"young systems within 2x", systemMetrics(b, 2, 30, 120, 600), windowMinutes},
+		{"young systems with incidents", systemMetrics(b, math.Inf(1), 30, 120, 600), windowMinutes},
 	} {
 		b.Run(c.name, func(b *testing.B) {
 			type row struct {
@@ -110,7 +113,7 @@ func BenchmarkDetect_RealDrift(b *testing.B) {
 						since = 5 + rng.IntN(50)
 					}
 
-					shifts := detectAsRead(stepsFrom(-historyMinutes, func(m int) Step {
+					shifts := detectAsRead(stepsFrom(-c.history, func(m int) Step {
 						return at(m).times(during(m, since, windowMinutes, 2))
 					}))
 					if len(shifts) == 0 {

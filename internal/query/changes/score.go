@@ -1,9 +1,6 @@
 package changes
 
-import (
-	"math"
-	"slices"
-)
+import "math"
 
 const (
 	// A jump is unusual if it exceeds the usual one by the factor minContrast, and then by margin. Lower values list
@@ -15,9 +12,6 @@ const (
 
 	// usualErrors is the number of standard errors that counts as usual, whatever the history shows.
 	usualErrors = 2.5
-
-	// minOutvoting is the least number of windows whose median ignores an incident in one of them.
-	minOutvoting = 3
 
 	// baseVariation is added to the usual jump in the score. With less, small changes of very steady metrics would
 	// rank first, and with more, the bursts of noisy ones.
@@ -82,9 +76,15 @@ func (t *track) isRecovery(s segment) bool {
 		return false
 	}
 
+	// If the history begins as low, the fall was the end of an incident, however long that took.
+	level := t.mean(s.from, s.to)
+	if level-t.mean(0, minBefore) >= s.size/2 {
+		return false
+	}
+
 	fall := segment{base: dip - minBefore, from: dip, to: s.from, kind: LastingFall, size: s.size}
-	aboveUsual := t.mean(s.from, s.to) - median(t.levels[:dip])
-	return aboveUsual < s.size/2 && t.score(fall) > 0
+	aboveUsual := level - median(t.levels[:dip])
+	return aboveUsual < min(s.size/2, math.Log(maxRemainder)) && t.score(fall) > 0
 }
 
 // jump compares some steps with some earlier ones. One step between them belongs to neither.
@@ -99,44 +99,4 @@ func (j jump) standardError(noise float64) float64 {
 // height returns the change of level at a step.
 func (j jump) height(t *track, step int) float64 {
 	return t.mean(step, step+j.after) - t.mean(step-1-j.before, step-1)
-}
-
-// usualJump returns the size that a jump reaches in a typical window before a segment.
-func (t *track) usualJump(j jump, s segment) float64 {
-	// A short history has too few windows to outvote an incident, which would then hide a present change.
-	var ignored []segment
-	if s.kind != EndedRise && s.from < minOutvoting*t.length() {
-		ignored = t.incidents
-	}
-
-	return usualMaximum(j.before+1, s.from-j.after, t.length(), func(i int) float64 {
-		if slices.ContainsFunc(ignored, func(s segment) bool { return i+j.after > s.from && i-1-j.before < s.to }) {
-			return 0
-		}
-		return math.Abs(j.height(t, i))
-	})
-}
-
-// usualMaximum divides the steps in [from, to) into periods of a length, and finds the largest height in each. It returns
-// their median, so a job that runs in every period is usual, and one earlier incident is not.
-func usualMaximum(from, to, length int, height func(step int) float64) float64 {
-	var largest []float64
-
-	for end := to; end > from; end -= length {
-		start := max(from, end-length)
-		if len(largest) > 0 && end-start < length/2 {
-			break
-		}
-
-		most := 0.0
-		for i := start; i < end; i++ {
-			most = max(most, height(i))
-		}
-		largest = append(largest, most)
-	}
-
-	if len(largest) == 0 {
-		return 0
-	}
-	return median(largest)
 }

@@ -83,7 +83,7 @@ func (t *track) findPhases(start int) (edges []int) {
 // findSegments returns the changes that begin in the window and are large enough to report. Its phases include the half
 // window before, so that a change from that time is not dated to the window's first step.
 func (t *track) findSegments() (segments []segment) {
-	edges := t.findPhases(max(0, min(t.first, len(t.levels)-minPhase)-t.length()/2))
+	edges := t.findPhases(max(0, min(t.first, len(t.levels)-minPhase)-t.length/2))
 	for phase := 1; phase < len(edges)-1; phase++ {
 		if s := t.segmentFrom(edges, phase); s.from >= t.first && s.size >= math.Log(minFactor) {
 			segments = append(segments, s)
@@ -118,7 +118,7 @@ func (t *track) segmentFrom(edges []int, phase int) segment {
 		return segment{}
 	}
 
-	s.base = max(s.similarFrom, s.from-t.length()/2)
+	s.base = max(s.similarFrom, s.from-t.length/2)
 	s.base = min(s.base, s.from-minBefore)
 	base := t.mean(s.base, s.from)
 

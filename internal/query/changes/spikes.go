@@ -43,8 +43,9 @@ func (search Search) FindSpikes(steps []Step) []Shift {
 		for _, s := range t.findHighSteps(heights) {
 			// A job that runs every night is usual, however long the window is.
 			stepsPerDay := int(int64(window.Day) / t.span(s.from, s.from+1).Seconds())
-			period := min(t.length(), max(1, stepsPerDay))
-			usual := usualMaximum(0, s.from-1, period, func(i int) float64 { return heights[i] })
+			period := min(t.length, max(1, stepsPerDay))
+			earlier := lists.Map(heights[:max(0, s.from-1)], func(height float64) float64 { return max(0, height) })
+			usual := usualSize(earlier, period, min(period, len(earlier))/2, 0)
 
 			if LastingRise.isUnusual(s.size, usual) || s.size > usual+math.Log(minExcess) {
 				length := float64(s.to - s.from)

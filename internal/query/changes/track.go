@@ -3,6 +3,7 @@ package changes
 import (
 	"math"
 	"slices"
+	"sort"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -22,9 +23,8 @@ type track struct {
 	sums          []float64 // sums[i] is the sum of the levels before step i, without spikes
 
 	first   int     // the first step of the window
+	length  int     // the number of steps of a window, at least MinLength
 	caution float64 // multiplies the usual jump; see cautionFor
-
-	incidents []segment // the ended rises that Detect has found so far
 }
 
 // newTrack returns nil if the statistic has too few steps for a change, or hardly varies.
@@ -56,6 +56,11 @@ func newTrack(steps []Step, statistic statistic, search Search) *track {
 	}
 
 	t.sums = sumsWithoutSpikes(t.levels)
+
+	// A window is measured back from the last step, so that it does not shrink after the values have stopped.
+	start := t.span(0, len(t.levels)).To - search.Span.Seconds()
+	older := sort.Search(len(t.levels), func(i int) bool { return t.span(i, i+1).From >= start })
+	t.length = max(len(t.levels)-older, MinLength)
 	return t
 }
 
@@ -134,11 +139,6 @@ func (t *track) mean(from, to int) float64 {
 func (t *track) span(from, to int) window.Span {
 	first, last := t.positions[from], t.positions[to-1]
 	return window.Span{From: t.steps[first].Span.From, To: t.steps[last].Span.To}
-}
-
-// length returns the number of steps of the window.
-func (t *track) length() int {
-	return max(len(t.levels)-t.first, MinLength)
 }
 
 // noise estimates the standard deviation of the single steps in [from, to), from the differences of neighbours.
