@@ -68,7 +68,7 @@ func (t *Traffic) findFailureRuns(trials float64) (runs []Disruption) {
 		}
 
 		// Single steps are noisy, so they need to rise only half as far as the whole run.
-		base := steps[max(0, first-failureBase) : first-1]
+		base := findFailureBase(steps[:first], runs)
 		usual := t.usualFailures(base)
 		limit := raiseShare(usual.share(), (1+minFailureOdds)/2, minFailureRise/2)
 		if share <= limit {
@@ -86,13 +86,40 @@ func (t *Traffic) findFailureRuns(trials float64) (runs []Disruption) {
 			continue
 		}
 
+		// The figures before a rise must not include an earlier one that is over.
+		since := base[0]
+		for _, earlier := range runs {
+			if earlier.to <= steps[first-2] {
+				since = max(since, earlier.to)
+			}
+		}
+
 		// The failures have also ended if the requests have. Rare ones get as much time as their steps usually are apart.
-		d := t.describe(window.DisruptionFailing, base[0], rise[0], rise[len(rise)-1]+1)
+		d := t.describe(window.DisruptionFailing, since, rise[0], rise[len(rise)-1]+1)
 		spacing := d.After.Span.Seconds() / int64(len(rise))
 		d.HasEnded = hasEnded || t.search.Span.To-d.After.Span.To > max(minStop, minEnded*spacing)
 		runs = append(runs, d)
 	}
 	return runs
+}
+
+// findFailureBase returns those of some steps that give the usual share of failures for the next one. It leaves out the
+// last step, which may have the first failures.
+func findFailureBase(steps []int, rises []Disruption) []int {
+	last := len(steps) - 1
+	latest := func(steps []int) []int { return steps[max(0, len(steps)-failureBase+1):] }
+	dropEndedRises := func(earlier []int) []int {
+		return slices.DeleteFunc(slices.Clone(earlier), func(step int) bool {
+			return slices.ContainsFunc(rises, func(d Disruption) bool { return d.from <= step && step < d.to && d.to <= steps[last] })
+		})
+	}
+
+	// usualFailures leaves out a short incident, but would take a long one for the usual state.
+	base := latest(steps[:last])
+	if len(rises) > 0 && 3*len(dropEndedRises(base)) < 2*len(base) {
+		return latest(dropEndedRises(steps[:last]))
+	}
+	return base
 }
 
 // followRise returns the rise with which some steps begin. It has ended when the share has been at most limit for a while.

@@ -56,8 +56,7 @@ func (t *Traffic) findLulls() (lulls []Disruption) {
 			continue
 		}
 
-		base := max(0, from-stopBase)
-		usual := usualRequests(t.requests[base:from])
+		base, usual := t.findBase(from)
 		if usual < minSteadyRate*float64(t.step) || t.requests[from] > lullShare*usual {
 			continue
 		}
@@ -85,6 +84,30 @@ func (t *Traffic) findLulls() (lulls []Disruption) {
 		lulls = append(lulls, d)
 	}
 	return lulls
+}
+
+// findBase returns the first of the steps that give the usual traffic before a step, and their usual requests. They
+// begin after an incident that is over, since that can fill most of stopBase.
+func (t *Traffic) findBase(from int) (base int, usual float64) {
+	base = max(0, from-stopBase)
+	since := max(0, from-minTrafficBase)
+	latest := usualRequests(t.requests[since:from])
+	differs := func(n float64) bool { return min(n, latest) <= halvedShare*max(n, latest) }
+
+	length := 0
+	for since > base && length < minTrafficBase {
+		since--
+		length++
+		if !differs(t.requests[since]) {
+			length = 0
+		}
+	}
+
+	// If the latest steps differ from most of the history, they are the incident, such as a burst.
+	if length == minTrafficBase && !differs(median(t.requests[:from])) {
+		base = since + length
+	}
+	return base, usualRequests(t.requests[base:from])
 }
 
 // usualRequests returns the mean of some steps without their bursts, or 0 if too few have requests. A plain median would
@@ -130,16 +153,44 @@ func (d Disruption) isPaused(t *Traffic, step int) bool { return t.requests[step
 // isOftenQuiet reports whether the series of a stop has paused for so long before that it may be a job.
 func (t *Traffic) isOftenQuiet(d Disruption) bool {
 	// A pause in which the history begins may have had any length.
+	var pauses []run
 	quiet := 0
 	for _, pause := range t.findRuns(1, func(i int) bool { return d.isPaused(t, i) }) {
 		if pause.to <= d.from && (pause.from == 0 || d.isSimilar(pause)) {
+			pauses = append(pauses, pause)
 			quiet += pause.to - pause.from
 		}
 	}
 
 	// The first pause of a new job has no earlier one, but is long for the time before it.
-	isFirstPause := d.HasEnded && 4*(d.to-d.from) >= 3*d.from
-	return isFirstPause || float64(quiet) >= oftenQuietShare*float64(d.from)
+	if d.HasEnded && 4*(d.to-d.from) >= 3*d.from {
+		return true
+	}
+	if float64(quiet) < oftenQuietShare*float64(d.from) {
+		return false
+	}
+	if len(pauses) > 1 || pauses[0].from == 0 {
+		return true
+	}
+
+	// The runs of a job are of similar length. A single pause after a much longer run was an outage.
+	return pauses[0].from+t.countBusyBefore(d) <= 2*(d.from-pauses[0].to)
+}
+
+// countBusyBefore returns the number of steps without a pause like the stop d that directly precede the traffic.
+func (t *Traffic) countBusyBefore(d Disruption) int {
+	if t.ReadDay == nil {
+		return 0
+	}
+
+	// A bucket that is wider than a step may hide a pause.
+	since := t.start
+	for _, c := range slices.Backward(t.ReadDay()) {
+		if c.Span == (window.Span{From: since - t.step, To: since}) && float64(c.Count) > d.lull {
+			since = c.Span.From
+		}
+	}
+	return int((t.start - since) / t.step)
 }
 
 // FindHalvings returns the sudden falls of steady traffic to about half or less that still last, unless they are regular.
@@ -159,8 +210,7 @@ func (t *Traffic) FindHalvings() (falls []Disruption) {
 			continue
 		}
 
-		base := max(0, from-stopBase)
-		usual := usualRequests(t.requests[base:from])
+		base, usual := t.findBase(from)
 		if usual < minSteadyRate*float64(t.step) || level > halvedShare*usual {
 			continue
 		}
@@ -171,12 +221,23 @@ func (t *Traffic) FindHalvings() (falls []Disruption) {
 		}
 
 		// Traffic that often dips as far is not steady, as in a pool of workers that run only while they have work.
-		// Empty steps come from a long interval.
-		dips := 0
-		for _, n := range t.requests[base:from] {
+		// Empty steps come from a long interval. One long dip that is over was an incident.
+		var dips, length, longest int
+		for i := max(0, from-stopBase); i < from; i++ {
+			n := t.requests[i]
 			if n > 0 && n <= halvedShare*usual && fallExceedsChance(usual*float64(from-base), usual, n, stopBase) {
 				dips++
+				length++
+				continue
 			}
+
+			if i <= from-minTrafficBase {
+				longest = max(longest, length)
+			}
+			length = 0
+		}
+		if longest > maxDips {
+			dips -= longest
 		}
 		if dips > maxDips {
 			continue

@@ -12,6 +12,10 @@ const (
 	// program would be a service that has stopped. With more, a new service would go unwatched for longer.
 	minTrafficBase = 5
 
+	// maxGapRatio is the factor by which the calm before a regular disruption may exceed the longest earlier one. With a
+	// lower one, pauses at random times would be listed. With a higher one, a crash loop would hide the next outage for longer.
+	maxGapRatio = 3
+
 	// searchesPerFalseRow is the number of searches of a name in which chance may give one disruption. It is high because
 	// a search has many names, and because real requests come in bursts. A higher one would need more requests.
 	searchesPerFalseRow = 1e4
@@ -20,7 +24,7 @@ const (
 // Traffic holds the numbers of requests of one series in consecutive steps, and finds its disruptions.
 type Traffic struct {
 	// ReadDay, if not nil, returns the counts of the same series with a day of history, in the same steps. It is called
-	// for each disruption that looks regular without them.
+	// for each disruption that looks like a job without them.
 	ReadDay func() []window.Requests
 
 	search Search // its Span ends at the present, or earlier
@@ -139,6 +143,16 @@ func (t *Traffic) isRegular(d Disruption, isMet func(t *Traffic, step int) bool)
 	if len(similar) < 2 || min(similar[0].from, d.from) >= len(t.requests)/2 {
 		return false
 	}
+
+	// Runs that came close together, and ended long before, were one incident such as a crash loop.
+	longestGap := 0
+	for i, r := range similar[1:] {
+		longestGap = max(longestGap, r.from-similar[i].to)
+	}
+	if d.from-similar[len(similar)-1].to > maxGapRatio*longestGap {
+		return false
+	}
+
 	if t.ReadDay == nil || !d.After.Span.Overlaps(t.search.Span) || t.keepsSchedule(append(similar, run{d.from, d.to})) {
 		return true
 	}
