@@ -73,9 +73,16 @@ func TestChanges_ListsEachIncidentOfAName(t *testing.T) {
 		f("failing", []episode{{40, 10, 3}, {8, 8, 0.01}}, "failing{*} median faster 8", "failing{*} median slower 40 ended")
 		f("relapse", []episode{{40, 10, 10}, {8, 8, 2}}, "relapse{*} median slower 8", "relapse{*} median slower 40 ended")
 		f("outages", []episode{{50, 10, 50}, {20, 10, 10}}, "outages{*} median slower 50 ended", "outages{*} median slower 20 ended")
-		f("bursts", []episode{{50, 10, 3}, {20, 10, 2}}, "bursts{*} median slower 50 ended")
+		f("bursts", []episode{{50, 10, 3}, {20, 10, 2}}, "bursts{*} median slower 50 ended", "bursts{*} median slower 20 ended")
+		f("on_top", []episode{{50, 50, 5}, {20, 10, 2}}, "on_top{*} median slower 50", "on_top{*} median slower 20 ended")
+		f("second", []episode{{50, 50, 5}, {10, 10, 2}}, "second{*} median slower 50", "second{*} median slower 10")
 		f("worse", []episode{{50, 50, 10}, {4, 4, 5}}, "worse{*} median slower 50", "worse{*} median slower 4")
-		f("gradual", []episode{{50, 50, 10}, {30, 30, 3}, {24, 24, 3}}, "gradual{*} median slower 50")
+
+		var gradual []episode
+		for age := 40; age > 20; age-- {
+			gradual = append(gradual, episode{age, age, 1.3})
+		}
+		f("gradual", gradual, "gradual{*} median slower 36")
 
 		// The fall is to half of the level before the outage, which is no collapse.
 		f("mended", []episode{{40, 10, 25}, {30, 30, 0.5}}, "mended{*} median slower 40 ended", "mended{*} median faster 30")

@@ -28,13 +28,17 @@ func (s Shift) beginsWith(other Shift) bool {
 	return max(distance, -distance) <= 2*min(s.stepSeconds, other.stepSeconds)
 }
 
-// Escalates reports whether s is a sudden surge on top of an earlier rise of the same statistic and series.
+// Escalates reports whether s is a sudden rise on top of an earlier one of the same statistic and series.
 func (s Shift) Escalates(rise Shift) bool {
 	from := s.segment.from
-	if s.track != rise.track || !s.IsSevere() || from < rise.segment.from+minBefore || from >= rise.segment.to {
+	if s.track != rise.track || s.Kind == LastingFall || from < rise.segment.from+minBefore || from >= rise.segment.to {
 		return false
 	}
-	return jump{before: 1, after: 1}.height(s.track, from) >= math.Log(minSevere)
+
+	// In a steep but gradual rise, the steps before have risen as much.
+	narrow := jump{before: 1, after: 1}
+	height := narrow.height(s.track, from)
+	return height >= math.Log(maxRemainder) && height >= 2*narrow.height(s.track, from-2)
 }
 
 // undoes reports whether a fall only takes back a rise: it starts from the time of the rise, and returns to about

@@ -10,7 +10,7 @@ import (
 )
 
 // historyWindows is the length of the history, in windows. It is read only of series that may have changed. With
-// fewer, one earlier incident would count as usual.
+// fewer, more jobs would have too few runs in it to count as usual.
 const historyWindows = 4
 
 // examiner searches for changes in one window. It is safe for concurrent use if its source is.
@@ -49,6 +49,19 @@ func isIncluded(rows []changeRow, shift changes.Shift) bool {
 	return slices.ContainsFunc(rows, func(r changeRow) bool {
 		isItsEnd := shift.Kind == changes.LastingFall && r.shift.Kind != changes.LastingFall
 		return (!r.isHidden || isItsEnd) && r.shift.Includes(shift)
+	})
+}
+
+// deservesRow reports whether a shift is the first of its kind among the rows of its series, or a further incident.
+func deservesRow(rows []changeRow, shift changes.Shift) bool {
+	if slices.ContainsFunc(rows, func(r changeRow) bool { return shift.Escalates(r.shift) }) {
+		return true
+	}
+
+	// A mild rise that overlaps a listed one is another view of it, as in another statistic.
+	hasEnded := shift.Kind == changes.EndedRise
+	return hasEnded && shift.IsSevere() || !slices.ContainsFunc(rows, func(r changeRow) bool {
+		return !r.isHidden && r.shift.Kind == shift.Kind && (!hasEnded || r.shift.After.Overlaps(shift.After))
 	})
 }
 
@@ -107,8 +120,8 @@ func (e examiner) addHistory(ctx context.Context, s *stepSeries) error {
 	return err
 }
 
-// confirmShifts returns the first shift of each kind that the merged values confirm, and further surges. It leaves out
-// those that are part of an earlier one.
+// confirmShifts returns the first shift of each kind that the merged values confirm, and those of further incidents. It
+// leaves out those that are part of an earlier one.
 func (e examiner) confirmShifts(ctx context.Context, s stepSeries, shifts []changes.Shift) (rows []changeRow, _ error) {
 	for _, detected := range shifts {
 		if isIncluded(rows, detected) {
@@ -116,16 +129,12 @@ func (e examiner) confirmShifts(ctx context.Context, s stepSeries, shifts []chan
 		}
 
 		shift := detected
-		hasKind := false
-		isFurtherSurge := shift.Kind == changes.EndedRise && shift.IsSevere()
 		for _, row := range rows {
-			hasKind = hasKind || !row.isHidden && row.shift.Kind == shift.Kind
-			isFurtherSurge = isFurtherSurge || shift.Escalates(row.shift)
 			if part := detected.Beyond(row.shift); part.Score < shift.Score {
 				shift = part
 			}
 		}
-		if hasKind && !isFurtherSurge {
+		if !deservesRow(rows, shift) {
 			rows = append(rows, changeRow{shift: shift, isHidden: true})
 			continue
 		}
