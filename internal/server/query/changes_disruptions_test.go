@@ -132,6 +132,17 @@ func TestChanges_ListsStoppedServices(t *testing.T) {
 	})
 }
 
+func TestChanges_RanksStopsOfEqualServicesByTheirLoss(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := openSearchable(t)
+		s.add(
+			stretch{`a{job="cart"}`, 90, 10, 600, 10}, stretch{`a{job="cart"}`, 10, 0, 60, 10},
+			stretch{`a{job="pay"}`, 90, 10, 600, 10},
+		)
+		s.want(window.ChangesQuery{Top: 1}, `a{job="pay",*} stopped 10: 17400 in 29m, then 0 in 10m`)
+	})
+}
+
 func TestChanges_SaysOnceThatAllSendersAreSilent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := openSearchable(t)

@@ -113,7 +113,7 @@ func compareUrgency(a, b disruptionRow) int {
 		if r.Kind == window.DisruptionFailing {
 			return class + 1, float64(r.After.Failed) / float64(r.After.Span.Seconds())
 		}
-		return class, display.RequestRate(r.Before)
+		return class, display.RequestRate(r.Before) - display.RequestRate(r.After)
 	}
 
 	classA, rateA := rank(a)
