@@ -79,6 +79,22 @@ func TestShift_Includes(t *testing.T) {
 	}
 }
 
+func TestShift_EscalatesOnlyIfSudden(t *testing.T) {
+	f := func(name string, want bool, factor func(minute int) float64) {
+		t.Helper()
+		steps := stepsFrom(0, func(m int) Step { return histogramStep(during(m, 10, 60, 3)*factor(m), math.NaN()) })
+		median := newTrack(steps, statistics[medianIndex], hour)
+
+		riseFrom := func(step int) Shift { return Shift{track: median, segment: segment{from: step, to: 60}} }
+		if got := riseFrom(40).Escalates(riseFrom(10)); got != want {
+			t.Errorf("%s: Escalates = %v, want %v", name, got, want)
+		}
+	}
+	f("a doubling", true, func(m int) float64 { return during(m, 40, 60, 2) })
+	f("a third", false, func(m int) float64 { return during(m, 40, 60, 1.33) })
+	f("a steep ramp", false, func(m int) float64 { return math.Pow(1.3, float64(m)) })
+}
+
 // riseOf returns a lasting rise of the second half hour, by a factor and by an amount.
 func riseOf(factor, amount float64) Shift {
 	return Shift{After: minuteSpan(30, 60), size: math.Log(factor), changePerValue: amount}
