@@ -89,6 +89,18 @@ func TestChanges_ListsEachIncidentOfAName(t *testing.T) {
 	})
 }
 
+func TestChanges_FindsTheSecondOutageOfANewNameInALongWindow(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		addMinutes(t, cluster, "new", 180, withEpisodes(70, episode{150, 50, 20}, episode{50, 20, 8}), 1)
+
+		// The longer outage is dated in steps of two minutes.
+		day := window.ChangesQuery{Span: window.Last(24 * time.Hour)}
+		wantChanges(t, cluster.Client(), day, "new{*} median slower 149 ended", "new{*} median slower 50 ended")
+	})
+}
+
 func TestChanges_FindsAShortOutageInALongWindow(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

@@ -182,3 +182,21 @@ func TestFindSpikes_OneEarlierSpikeDoesNotHideTheNext(t *testing.T) {
 		}
 	}
 }
+
+func TestFindSpikes_FindsASpikeSoonAfterAnIncidentOfAYoungSeries(t *testing.T) {
+	const next = 56
+	for first := 36; first <= 46; first++ {
+		for calm := 2; calm <= 4; calm++ {
+			for length := 1; length <= 4; length++ {
+				steps, search := longSteps(15*window.Minute, first, func(i int) Step {
+					return histogramStep(during(i, next-calm-length, next-calm, 100)*during(i, next, next+1, 4), math.NaN())
+				})
+
+				isNext := func(s Shift) bool { return s.After.From == next*int64(15*window.Minute) }
+				if !slices.ContainsFunc(search.FindSpikes(steps), isNext) {
+					t.Errorf("in the steps from %d on, an incident of %d steps hides a spike %d steps later", first, length, calm)
+				}
+			}
+		}
+	}
+}

@@ -27,6 +27,10 @@ const (
 
 	// spikeNeighbours is the number of steps on each side with which a step is compared.
 	spikeNeighbours = 4
+
+	// minContrastSteps is the number of steps from which spikeContrast applies. With fewer, one incident and its
+	// neighbours can be most of them, and hide another. More would only cost reads.
+	minContrastSteps = 5 * spikeNeighbours
 )
 
 // FindSpikes returns the runs of long steps in the window that stand out from their neighbours, the clearest first.
@@ -45,7 +49,8 @@ func (search Search) FindSpikes(steps []Step) []Shift {
 			stepsPerDay := int(int64(window.Day) / t.span(s.from, s.from+1).Seconds())
 			period := min(t.length, max(1, stepsPerDay))
 			earlier := lists.Map(heights[:max(0, s.from-1)], func(height float64) float64 { return max(0, height) })
-			usual := usualSize(earlier, period, min(period, len(earlier))/2, 0)
+			incidentSteps := min(period/2, max(len(earlier)/2, spikeNeighbours))
+			usual := usualSize(earlier, period, incidentSteps, 0)
 
 			if LastingRise.isUnusual(s.size, usual) || s.size > usual+math.Log(minExcess) {
 				length := float64(s.to - s.from)
@@ -77,10 +82,12 @@ func (t *track) spikeHeights() []float64 {
 		before := t.levels[max(0, i-spikeNeighbours):i]
 		after := t.levels[i+1 : min(i+1+spikeNeighbours, len(t.levels))]
 
+		// An incident nearby may fill half of a side. Among four steps, this quantile is the second lowest.
+		const typical = 1.0 / (spikeNeighbours - 1)
 		base := math.Inf(-1)
 		for _, side := range [][]float64{before, after} {
 			if len(side) > 0 {
-				base = max(base, median(side))
+				base = max(base, quantile(side, typical))
 			}
 		}
 		heights[i] = level - base
@@ -92,8 +99,10 @@ func (t *track) spikeHeights() []float64 {
 // largest height.
 func (t *track) findHighSteps(heights []float64) (runs []segment) {
 	// A daily cycle makes every step high or low, which must not rule out a surge.
-	least := min(spikeContrast*median(lists.Map(heights, math.Abs)), math.Log(maxSpikeThreshold))
-	least = max(least, math.Log(minFactor))
+	least := math.Log(minFactor)
+	if len(heights) >= minContrastSteps {
+		least = max(least, min(spikeContrast*median(lists.Map(heights, math.Abs)), math.Log(maxSpikeThreshold)))
+	}
 
 	for i := t.first; i < len(heights); i++ {
 		if heights[i] < least || t.span(i, i+1).Seconds() < int64(LongStep) {
