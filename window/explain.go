@@ -113,7 +113,7 @@ type Doubt string
 
 // These are the values of Doubt.
 const (
-	FewValues   Doubt = "few_values"   // chance could have moved the quantile this far
+	FewValues   Doubt = "few_values"   // chance could have moved the quantile this far, even if the windows have many values
 	WideBuckets Doubt = "wide_buckets" // the buckets of histograms could hide a change
 	NoisySeries Doubt = "noisy_series" // other series have moved as far in the opposite direction
 )
@@ -143,6 +143,9 @@ type Explanation struct {
 	// OtherQuantiles are those of the median, p90, p99 and p99.9 that have moved clearly further than Q, the
 	// furthest first.
 	OtherQuantiles []QuantileChange
+	// Replacement is the label whose value a roll-out has replaced, whatever the verdict. It is nil if there is none, and
+	// if the base has its own metric or nodes.
+	Replacement *Replacement
 
 	Q             float64
 	Base, Current ComparedWindow
@@ -202,8 +205,21 @@ type Mover struct {
 	// Factor estimates the ratio of a typical value to one in the base: the geometric mean of the ratios of
 	// the series. It is not certified. It is 0 if the metric has negative values, for which a ratio means nothing.
 	Factor float64
+	// IsNew is true if the series have few or no values in the base. Change and Factor then compare them with the series
+	// that they replace.
+	IsNew bool
 	// Selected describes the series that meet the condition.
 	Selected Comparison
+}
+
+// Replacement is a label whose traffic has passed from one value to another, wholly or in part.
+type Replacement struct {
+	// An empty value means that the label is absent.
+	Label, OldValue, NewValue string
+	// OldMetric and NewMetric are the selector of the query, narrowed to each value.
+	OldMetric, NewMetric Metric
+	// Old and New describe the series with each value.
+	Old, New Comparison
 }
 
 // QuantileChange describes a quantile of all series in both windows.

@@ -85,6 +85,23 @@ func ExplanationToProto(e window.Explanation) *dmtv1.ExplainResponse {
 			return &dmtv1.QuantileChange{Q: c.Q, All: comparisonToProto(c.Q, c.All)}
 		}),
 		Unit: textOrNil(e.Unit), AllUnits: StringsToProto(e.AllUnits),
+		Replacement: replacementToProto(e.Q, e.Replacement),
+	}
+}
+
+// replacementToProto converts a replacement whose figures describe the quantile q. It keeps nil.
+func replacementToProto(q float64, r *window.Replacement) *dmtv1.Replacement {
+	if r == nil {
+		return nil
+	}
+	return &dmtv1.Replacement{
+		Label:     r.Label,
+		OldValue:  r.OldValue,
+		NewValue:  r.NewValue,
+		OldMetric: string(r.OldMetric),
+		NewMetric: string(r.NewMetric),
+		Old:       comparisonToProto(q, r.Old),
+		New:       comparisonToProto(q, r.New),
 	}
 }
 
@@ -115,6 +132,9 @@ func moverToProto(q float64, m window.Mover) *dmtv1.Mover {
 	}
 	if m.Factor != 0 {
 		message.Factor = &m.Factor
+	}
+	if m.IsNew {
+		message.IsNew = new(true)
 	}
 	return message
 }
@@ -171,7 +191,7 @@ func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) 
 		Unit:            r.GetUnit(),
 		AllUnits:        StringsFromProto(r.GetAllUnits()),
 	}
-	var errs [7]error
+	var errs [8]error
 	e.Base, errs[0] = comparedWindowFromProto("base.", r.GetBase())
 	e.Current, errs[1] = comparedWindowFromProto("current.", r.GetCurrent())
 	e.All, errs[2] = comparisonFromProto("all.", r.GetAll())
@@ -179,7 +199,27 @@ func ExplanationFromProto(r *dmtv1.ExplainResponse) (window.Explanation, error) 
 	e.Causes, errs[4] = listFromProto("causes", r.GetCauses(), causeFromProto)
 	e.Movers, errs[5] = listFromProto("movers", r.GetMovers(), moverFromProto)
 	e.OtherQuantiles, errs[6] = listFromProto("other_quantiles", r.GetOtherQuantiles(), quantileChangeFromProto)
+	e.Replacement, errs[7] = replacementFromProto(r.GetReplacement())
 	return e, cmp.Or(errs[:]...)
+}
+
+// replacementFromProto is the inverse of replacementToProto. Errors are *window.InputErrors.
+func replacementFromProto(m *dmtv1.Replacement) (r *window.Replacement, _ error) {
+	if m == nil {
+		return r, nil
+	}
+	r = &window.Replacement{
+		Label:     m.GetLabel(),
+		OldValue:  m.GetOldValue(),
+		NewValue:  m.GetNewValue(),
+		OldMetric: window.Metric(m.GetOldMetric()),
+		NewMetric: window.Metric(m.GetNewMetric()),
+	}
+
+	var oldErr, newErr error
+	r.Old, oldErr = comparisonFromProto("replacement.old.", m.GetOld())
+	r.New, newErr = comparisonFromProto("replacement.new.", m.GetNew())
+	return r, cmp.Or(oldErr, newErr)
 }
 
 func comparedWindowFromProto(prefix string, m *dmtv1.ComparedWindow) (window.ComparedWindow, error) {
@@ -211,6 +251,7 @@ func moverFromProto(m *dmtv1.Mover) (window.Mover, error) {
 		BaseMetric: window.Metric(m.GetBaseMetric()),
 		Change:     window.Change(m.GetChange()),
 		Factor:     m.GetFactor(),
+		IsNew:      m.GetIsNew(),
 		Selected:   selected,
 	}, err
 }

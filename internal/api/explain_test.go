@@ -36,10 +36,15 @@ func sampleExplanation() window.Explanation {
 		}},
 		Movers: []window.Mover{{
 			Labels: []window.Label{{Name: "zone", Value: "b"}}, Metric: `m{zone="b",*}`, BaseMetric: `m{zone="b",*}`,
-			Change: window.Slower, Factor: 2.5, Selected: window.Comparison{Base: portion(50, 10), Current: portion(50, 25)},
+			Change: window.Slower, Factor: 2.5, IsNew: true, Selected: window.Comparison{Base: portion(50, 10), Current: portion(50, 25)},
 		}},
 		OtherQuantiles: []window.QuantileChange{{Q: 0.99, All: window.Comparison{Base: portion(100, 12), Current: portion(100, 90)}}},
 		Unit:           "ms",
+		Replacement: &window.Replacement{
+			Label: "version", OldValue: "v1", NewValue: "v2", OldMetric: `m{version="v1",*}`, NewMetric: `m{version="v2",*}`,
+			Old: window.Comparison{Base: portion(99, 10), Current: portion(50, 11)},
+			New: window.Comparison{Base: portion(1, 24), Current: portion(50, 25)},
+		},
 	}
 }
 

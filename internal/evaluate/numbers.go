@@ -210,3 +210,9 @@ func (e *Evaluator) describeForNumbers(r *window.Result, acc *sketch.Accumulator
 		dropUnfoundedQuantiles(r, acc, e.merger.precision)
 	}
 }
+
+// IsTooFew reports whether a window with count values has too few to locate the quantile q in a comparison.
+func IsTooFew(q, count float64) bool {
+	const minBeyond = 3 // values on both sides of the quantile
+	return count*min(q, 1-q) < minBeyond
+}

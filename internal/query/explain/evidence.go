@@ -209,6 +209,9 @@ type pair struct {
 	*series
 	got  profile
 	want profile // its weight is scaled to the traffic of the searched window
+
+	inherited float64 // the fraction of want that comes from predecessors
+
 	evidence
 }
 
@@ -283,136 +286,4 @@ func (t *table) compare(r ramp, w int, sign float64) (pairs []*pair, hasReplacem
 		e.bound = max(e.slower, e.busier, 0)
 	}
 	return pairs, hasReplacements
-}
-
-// pairSeries returns each series of the table with its expectation from the window other than w.
-func (t *table) pairSeries(w int, profileOf func(*summary) profile) (pairs []*pair, hasReplacements bool) {
-	other := 1 - w
-	all := make([]pair, len(t.series))
-	pairs = make([]*pair, len(t.series))
-	strata := make(map[int32][]*pair)
-	for i, s := range t.series {
-		p := &all[i]
-		p.series = s
-		p.got = profileOf(&s.in[w])
-		p.want = profileOf(&s.in[other])
-		p.want.weight = p.want.weight * t.counts[w] / t.counts[other]
-
-		pairs[i] = p
-		strata[s.stratum] = append(strata[s.stratum], p)
-	}
-
-	for _, stratum := range strata {
-		if findPredecessors(stratum) {
-			hasReplacements = true
-		}
-	}
-	return pairs, hasReplacements
-}
-
-// findPredecessors sets the expectations of the new series of a stratum. They take over the traffic that
-// others have lost. Both are paired in the order of their values, so that the slowest new pod is compared with
-// the slowest old one. It reports whether the stratum also has series that ended.
-func findPredecessors(stratum []*pair) (hasReplacements bool) {
-	var (
-		arrivals, known       []*pair
-		gotWeight, wantWeight float64 // of the whole stratum
-		arrivedWeight         float64
-		endedWeight           float64
-		knownCount            float64
-	)
-	for _, p := range stratum {
-		gotWeight += p.got.weight
-		wantWeight += p.want.weight
-
-		if p.want.count == 0 {
-			arrivals = append(arrivals, p)
-			arrivedWeight += p.got.weight
-			continue
-		}
-		known = append(known, p)
-		knownCount += p.want.count
-		if p.got.count == 0 {
-			endedWeight += p.want.weight
-		}
-	}
-	if len(arrivals) == 0 || len(known) == 0 {
-		return false
-	}
-
-	// From here on, traffic is a fraction of the stratum in its window.
-	arrived := arrivedWeight / gotWeight
-	ended := endedWeight / wantWeight
-
-	// If about as much traffic has ended as has arrived, the other series have no part in it.
-	isSwap := ended > arrived/2 && ended < 2*arrived
-	taken := arrived
-	if isSwap {
-		taken = ended
-	}
-
-	lost := make([]float64, len(known))
-	totalLost := 0.0
-	for i, p := range known {
-		if !isSwap || p.got.count == 0 {
-			wantShare := p.want.weight / wantWeight
-			gotShare := p.got.weight / gotWeight
-			lost[i] = max(0, wantShare-gotShare)
-		}
-		totalLost += lost[i]
-	}
-
-	var sources []profile // their weights add up to that of the arrivals
-	for i, p := range known {
-		if lost[i] > 0 {
-			share := lost[i] / totalLost
-			source := p.want
-			source.weight = share * arrived * gotWeight
-			sources = append(sources, source)
-			p.want.weight = max(0, p.want.weight-share*taken*wantWeight)
-		}
-	}
-	if len(sources) == 0 { // the arrivals are too small to show in the fractions
-		return false
-	}
-
-	pairInOrder(arrivals, sources, func(p *profile) *float64 { return &p.rate })
-	pairInOrder(arrivals, sources, func(p *profile) *float64 { return &p.level })
-	for _, p := range arrivals {
-		share := p.got.weight / (arrived * gotWeight)
-		p.want.count = min(p.got.count, share*taken*knownCount)
-		p.want.weight = share * taken * wantWeight
-		p.want.variance = p.got.variance
-		p.want.blur = p.got.blur
-	}
-	return ended > 0
-}
-
-// pairInOrder sorts both lists by a field, and gives each arrival the mean of that field over the same stretch
-// of weight in the sources.
-func pairInOrder(arrivals []*pair, sources []profile, field func(*profile) *float64) {
-	valueOf := func(p *profile) float64 { return *field(p) }
-	slices.SortStableFunc(arrivals, func(a, b *pair) int {
-		return cmp.Compare(valueOf(&a.got), valueOf(&b.got))
-	})
-	slices.SortStableFunc(sources, func(a, b profile) int {
-		return cmp.Compare(valueOf(&a), valueOf(&b))
-	})
-
-	at := 0
-	left := sources[at].weight // the part of that source that no arrival has taken
-	for _, p := range arrivals {
-		sum := 0.0
-		need := p.got.weight
-		for need > left && at < len(sources)-1 {
-			sum += left * valueOf(&sources[at])
-			need -= left
-			at++
-			left = sources[at].weight
-		}
-
-		sum += need * valueOf(&sources[at])
-		left = max(0, left-need)
-		*field(&p.want) = sum / p.got.weight
-	}
 }

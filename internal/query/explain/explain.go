@@ -23,9 +23,6 @@ const (
 	minChange = 0.07
 	minEffect = 0.06
 
-	// minBeyond is the number of values that each window needs on both sides of the quantile.
-	minBeyond = 3
-
 	// minZ is the number of standard errors that rules out chance in a single test.
 	minZ = 3
 
@@ -102,6 +99,11 @@ func Explain(ctx context.Context, q window.Query, before, after Window) (window.
 	e.Narrowed = t.lacksLabels
 	e.OtherQuantiles = whole.findOtherQuantiles(all, pooled)
 
+	t.findRollOuts()
+	if e.Replacement, err = t.describeReplacement(after.Metric); err != nil {
+		return e, err
+	}
+
 	e.Movers, err = t.describeMovers(t.findMovers(), before.Metric, after.Metric)
 	if err != nil || e.Verdict != "" {
 		return e, err
@@ -129,7 +131,7 @@ func (t *table) checkCertifiedChange(all window.Comparison, pooled [2]*sketch.Sk
 	before, after := all.Base.Quantile, all.Current.Quantile
 	leastCount := min(all.Base.Count, all.Current.Count)
 	switch {
-	case t.isTooFew(float64(leastCount)):
+	case evaluate.IsTooFew(t.q, float64(leastCount)):
 		return window.Undecided, window.FewValues
 	case !isWide(all) && !isRelevant(before.Float64(), after.Float64()):
 		return window.Unchanged, ""
@@ -164,12 +166,6 @@ func (t *table) checkCertifiedChange(all window.Comparison, pooled [2]*sketch.Sk
 		return window.Undecided, window.FewValues
 	}
 	return window.Undecided, window.WideBuckets
-}
-
-// isTooFew reports whether a window has too few values to locate the quantile.
-func (t *table) isTooFew(count float64) bool {
-	beyond := count * min(t.q, 1-t.q)
-	return beyond < minBeyond
 }
 
 func relativeChange(a, b float64) float64 {
@@ -242,6 +238,12 @@ func (t *table) findCauses(ctx context.Context, e *window.Explanation) (causes [
 	}
 	explained := (1 - left) * change
 	if len(causes) == 0 || left > mostLeft || explained < minEffect {
+		// If all successors exceed their predecessors, they may always have done so, as a standby zone can.
+		if first.verdict == window.Everywhere && t.successorsHavePast() {
+			t.forgetRollOuts()
+			return t.findCauses(ctx, e)
+		}
+
 		e.Verdict = first.verdict
 		e.Doubt = first.doubt
 		e.RemainderVerdict = first.verdict
@@ -290,7 +292,7 @@ type outcome struct {
 func (t *table) examine(e *window.Explanation, windows ...int) outcome {
 	isFirst := len(windows) > 1
 	r := t.newRamp()
-	if t.isTooFew(r.leastCount) {
+	if evaluate.IsTooFew(t.q, r.leastCount) {
 		s := t.newSearch(r, windows[0])
 		return outcome{
 			verdict: window.Undecided,
@@ -331,7 +333,10 @@ func (t *table) examine(e *window.Explanation, windows ...int) outcome {
 	o.verdict, o.doubt = s.judgeWhole()
 	o.cause = s.run(e)
 
-	if isFirst && s.hasReplacements {
+	// If traffic has passed to slower series with a past, they are a better answer than the fast ones that gave it up.
+	prefersSuccessors := r.direction > 0 && t.successorsHavePast()
+
+	if isFirst && s.hasReplacements && !prefersSuccessors {
 		// A series that has ended can be a cause too. Its successor then has about the same evidence, and the
 		// one with the higher values is preferred.
 		handicap := 3.0

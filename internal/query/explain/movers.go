@@ -161,11 +161,11 @@ func (t *table) measureShifts() []shift {
 		variance := ofValues * (1/got.count + 1/want.count)
 
 		baseWeight := p.in[base].weight
-		if p.in[base].count == 0 {
-			if !p.meetsAny(replacements) {
+		if p.inherited > 0 {
+			if p.in[base].count == 0 && !p.meetsAny(replacements) && !p.meetsAny(t.successors[current]) {
 				continue
 			}
-			variance += spreads[p.stratum] // its predecessor could be any series of the stratum
+			variance += p.inherited * p.inherited * spreads[p.stratum] // its predecessor could be any series of the stratum
 			baseWeight = want.weight * t.counts[base] / t.counts[current]
 		}
 
@@ -197,6 +197,15 @@ func (t *table) describeMovers(found []candidate, baseMetric, metric window.Metr
 		m.BaseMetric = narrow(baseMetric, m.Labels)
 		m.Metric = narrow(metric, m.Labels)
 		m.Selected, _ = p.describe(func(causes uint) bool { return causes&(1<<i) != 0 })
+
+		// A zone that takes over traffic has not moved. But a few seconds of a new version are no past to compare with.
+		if t.isTakeover(&c, current) {
+			if m.Selected.Base.Share > remnantShare*m.Selected.Current.Share {
+				continue
+			}
+			m.IsNew = true
+		}
+		m.IsNew = m.IsNew || m.Selected.Base.Count == 0
 
 		if !t.hasNegatives {
 			m.Factor = roundFactor(math.Exp(c.shift))

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -16,7 +17,7 @@ var otherQuantiles = []float64{0.5, 0.9, 0.99, 0.999}
 // furthest first. asked and pooled describe all series.
 func (p *partition) findOtherQuantiles(asked window.Comparison, pooled [2]*sketch.Sketch) (found []window.QuantileChange) {
 	askedShift := 0.0
-	if !p.isTooFew(min(p.counts[base], p.counts[current])) {
+	if !evaluate.IsTooFew(p.q, min(p.counts[base], p.counts[current])) {
 		askedShift = quantileShift(asked)
 	}
 

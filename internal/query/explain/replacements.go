@@ -1,5 +1,7 @@
 package explain
 
+import "math"
+
 // This file decides which new series the movers compare with predecessors, and how much to trust that comparison.
 
 const (
@@ -42,66 +44,56 @@ func (t *table) namesInstances(column int) bool {
 	}
 
 	var added, ended float64
-	for _, count := range t.countByValue(column) {
-		if count[base] == 0 {
-			added += count[current]
+	for _, v := range t.trafficByValue(column) {
+		if v.all[base] == 0 {
+			added += v.all[current]
 		}
-		if count[current] == 0 {
-			ended += count[base]
+		if v.all[current] == 0 {
+			ended += v.all[base]
 		}
 	}
-
-	isSwap := min(added/t.counts[current], ended/t.counts[base]) >= minSwapShare
-	return isSwap || t.describesNodes(column)
+	return min(added, ended) >= minSwapShare || t.describesNodes(column)
 }
 
-// describesNodes reports whether most values of the base come from nodes that have only one value in a column.
+// describesNodes reports whether most values of the base come from nodes that have only one value in a column. A node
+// that is upgraded in place has two in one window, so either window suffices.
 func (t *table) describesNodes(column int) bool {
 	type nodeValues struct {
 		count      float64
 		last       int32
 		hasSeveral bool
 	}
-	nodes := make([]nodeValues, len(t.columns[nodeColumn].values))
+	nodes := make([][2]nodeValues, len(t.columns[nodeColumn].values))
 	for _, s := range t.series {
-		if s.in[base].count == 0 {
-			continue
-		}
+		for w := range s.in {
+			if s.in[w].count == 0 {
+				continue
+			}
 
-		n := &nodes[s.values[nodeColumn]]
-		if n.count > 0 && n.last != s.values[column] {
-			n.hasSeveral = true
+			n := &nodes[s.values[nodeColumn]][w]
+			if n.count > 0 && n.last != s.values[column] {
+				n.hasSeveral = true
+			}
+			n.last = s.values[column]
+			n.count += s.in[w].count
 		}
-		n.last = s.values[column]
-		n.count += s.in[base].count
 	}
 
 	uniform := 0.0
 	for _, n := range nodes {
-		if !n.hasSeveral {
-			uniform += n.count
+		if !n[base].hasSeveral || n[current].count > 0 && !n[current].hasSeveral {
+			uniform += n[base].count
 		}
 	}
 	return uniform > t.counts[base]/2
-}
-
-// countByValue returns the number of values in each window, for each value of a column.
-func (t *table) countByValue(column int) [][2]float64 {
-	counts := make([][2]float64, len(t.columns[column].values))
-	for _, s := range t.series {
-		for w := range s.in {
-			counts[s.values[column]][w] += s.in[w].count
-		}
-	}
-	return counts
 }
 
 // findReplacements returns the conditions that only the current window meets, unless the base could lack them by chance.
 func (t *table) findReplacements() map[condition]bool {
 	replacements := make(map[condition]bool)
 	for column := range t.columns {
-		for value, count := range t.countByValue(column) {
-			if count[base] == 0 && count[current] >= minNewValues {
+		for value, v := range t.trafficByValue(column) {
+			if v.all[base] == 0 && math.Round(v.all[current]*t.counts[current]) >= minNewValues {
 				replacements[condition{column, int32(value)}] = true
 			}
 		}

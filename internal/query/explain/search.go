@@ -94,6 +94,7 @@ func (c *candidate) selected() (members []*pair) {
 // search looks for the strongest cause among the labels that series have in one window.
 type search struct {
 	*table
+	window          int
 	pairs           []*pair
 	total           evidence
 	direction       float64 // of the quantile over time
@@ -112,6 +113,7 @@ type search struct {
 func (t *table) newSearch(r ramp, w int) *search {
 	s := &search{
 		table:     t,
+		window:    w,
 		direction: r.direction,
 		sign:      r.direction,
 		chance:    r.chance(),
@@ -298,6 +300,9 @@ func (s *search) run(result *window.Explanation) *candidate {
 
 	// Counts are far more precise than values, so the scores of the two kinds cannot be compared.
 	shift := s.strongest(byShift, most)
+	if shift != nil && s.isTakeover(shift, s.window) {
+		shift = s.resolveTakeover(shift, byShift, most)
+	}
 	traffic := s.strongest(byTraffic, most)
 	if shift == nil {
 		return traffic
@@ -306,6 +311,23 @@ func (s *search) run(result *window.Explanation) *candidate {
 		return traffic
 	}
 	return shift
+}
+
+// resolveTakeover replaces a shift that the selector's own quantiles would not show. The slow route of a new version
+// becomes the route, which includes the predecessors. Without such a wider selector, only the traffic has changed.
+func (s *search) resolveTakeover(c *candidate, shifts []candidate, limit int) *candidate {
+	wider := slices.DeleteFunc(slices.Clone(shifts), func(o candidate) bool {
+		return !c.refines(&o) || s.isTakeover(&o, s.window)
+	})
+	if found := s.strongest(wider, limit); found != nil {
+		return found
+	}
+
+	c.change = window.Busier
+	if s.window == base {
+		c.change = window.Quieter
+	}
+	return c
 }
 
 // strongest returns the candidate with the highest score that passes the tests, or nil. It tries at most limit.

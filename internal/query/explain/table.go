@@ -26,6 +26,10 @@ type table struct {
 	edges  []float64  // divide the values into cells; a cell includes its upper edge
 
 	hasNegatives bool // some values are certainly below zero
+
+	// successors has the label values and nodes that hold traffic in each window which a roll-out has given to others in
+	// the other window. Those of the base are the old values.
+	successors [2]map[condition]bool
 }
 
 const (
@@ -40,6 +44,8 @@ type column struct {
 	name   string
 	values []string // by ID
 	ids    map[string]int32
+
+	isRolledOut bool // a roll-out has passed traffic between its values
 }
 
 func (c *column) idOf(value string) int32 {
@@ -159,28 +165,13 @@ func newTable(q window.Query, before, after []Series) *table {
 // do. That is so if much of the traffic of the series that are in only one window has values that are too. A rare
 // route beside a roll-out has little of it.
 func (t *table) isReplaced(column int) bool {
-	seen := make([][2]bool, len(t.columns[column].values)) // by value and window
-	for _, s := range t.series {
-		value := s.values[column]
-		for w := range s.in {
-			if s.in[w].count > 0 {
-				seen[value][w] = true
-			}
-		}
-	}
-
 	// These are the shares of each window's traffic whose series, or whose value, the other window lacks.
 	var ofSeries, ofValues [2]float64
-	for _, s := range t.series {
-		value := s.values[column]
-		for w := range s.in {
-			other := 1 - w
-			share := s.in[w].count / t.counts[w]
-			if s.in[other].count == 0 {
-				ofSeries[w] += share
-			}
-			if !seen[value][other] {
-				ofValues[w] += share
+	for _, v := range t.trafficByValue(column) {
+		for w := range v.all {
+			ofSeries[w] += v.alone[w]
+			if v.all[1-w] == 0 {
+				ofValues[w] += v.all[w]
 			}
 		}
 	}
@@ -190,8 +181,8 @@ func (t *table) isReplaced(column int) bool {
 	return mostOfValues > mostOfSeries/3
 }
 
-// assignStrata groups the series that may replace each other. They may differ in the node, the cluster, and the columns
-// for which mayDiffer holds.
+// assignStrata groups the series that may replace each other. They may differ in the node, the cluster, the columns
+// of a roll-out, and those for which mayDiffer holds.
 func (t *table) assignStrata(mayDiffer func(column int) bool) {
 	for _, s := range t.series {
 		s.stratum = 0
@@ -199,7 +190,7 @@ func (t *table) assignStrata(mayDiffer func(column int) bool) {
 
 	clusterColumn := len(t.columns) - 1
 	for column := nodeColumn + 1; column < clusterColumn; column++ {
-		if mayDiffer(column) {
+		if t.columns[column].isRolledOut || mayDiffer(column) {
 			continue
 		}
 

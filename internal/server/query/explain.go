@@ -42,10 +42,17 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 	if err == nil {
 		err = checkUnits(e)
 	}
+
+	// Labels that differ between two selections have not been replaced.
+	isSameSelection := q.BaseMetric == "" && len(q.BaseNodes) == 0
+	if !isSameSelection {
+		e.Replacement = nil
+	}
+
 	e.MissingClusters = source.Notices().MissingClusters
 	e.Warnings = slices.Concat(e.Warnings, warnings, plot.UnitWarnings(q.Metric.Name(), e.AllUnits))
 
-	if shared := base.Span.Intersect(current.Span); !shared.Empty() && q.BaseMetric == "" && len(q.BaseNodes) == 0 {
+	if shared := base.Span.Intersect(current.Span); !shared.Empty() && isSameSelection {
 		e.Warnings = append(e.Warnings, fmt.Sprintf("both windows contain %v, which makes any change look smaller", shared))
 	}
 	return e, err

@@ -8303,7 +8303,7 @@ type ExplainResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// "localised", "everywhere", "unchanged" or "undecided".
 	Verdict string `protobuf:"bytes,1,opt,name=verdict,proto3" json:"verdict,omitempty"`
-	// With "undecided": "few_values", "wide_buckets" or "noisy_series".
+	// With "undecided": "few_values" if the difference could be chance, "wide_buckets" or "noisy_series".
 	Doubt *string `protobuf:"bytes,2,opt,name=doubt,proto3,oneof" json:"doubt,omitempty"`
 	// Strongest evidence first. Empty unless the verdict is "localised".
 	Causes  []*Cause        `protobuf:"bytes,3,rep,name=causes,proto3" json:"causes,omitempty"`
@@ -8330,6 +8330,9 @@ type ExplainResponse struct {
 	Unit *string `protobuf:"bytes,17,opt,name=unit,proto3,oneof" json:"unit,omitempty"`
 	// As units in Result, for both windows together.
 	AllUnits *structpb.ListValue `protobuf:"bytes,18,opt,name=all_units,json=allUnits,proto3" json:"all_units,omitempty"`
+	// The label whose value a roll-out has replaced, whatever the verdict. Absent if there is none, and if the base
+	// has its own metric or nodes.
+	Replacement *Replacement `protobuf:"bytes,19,opt,name=replacement,proto3" json:"replacement,omitempty"`
 	// As in QueryResponse.
 	Hint          *Hint `protobuf:"bytes,70,opt,name=hint,proto3" json:"hint,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -8488,6 +8491,13 @@ func (x *ExplainResponse) GetUnit() string {
 func (x *ExplainResponse) GetAllUnits() *structpb.ListValue {
 	if x != nil {
 		return x.AllUnits
+	}
+	return nil
+}
+
+func (x *ExplainResponse) GetReplacement() *Replacement {
+	if x != nil {
+		return x.Replacement
 	}
 	return nil
 }
@@ -8712,7 +8722,9 @@ type Mover struct {
 	Change   string      `protobuf:"bytes,6,opt,name=change,proto3" json:"change,omitempty"`
 	Selected *Comparison `protobuf:"bytes,7,opt,name=selected,proto3" json:"selected,omitempty"`
 	// An estimate of the ratio of a typical value to one in the base. Absent if the metric has negative values.
-	Factor        *float64 `protobuf:"fixed64,8,opt,name=factor,proto3,oneof" json:"factor,omitempty"`
+	Factor *float64 `protobuf:"fixed64,8,opt,name=factor,proto3,oneof" json:"factor,omitempty"`
+	// The series have few or no values in the base, so change and factor compare them with the series that they replace.
+	IsNew         *bool `protobuf:"varint,9,opt,name=is_new,json=isNew,proto3,oneof" json:"is_new,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8803,6 +8815,109 @@ func (x *Mover) GetFactor() float64 {
 	return 0
 }
 
+func (x *Mover) GetIsNew() bool {
+	if x != nil && x.IsNew != nil {
+		return *x.IsNew
+	}
+	return false
+}
+
+// Replacement is a label whose traffic has passed from one value to another, wholly or in part.
+type Replacement struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Label string                 `protobuf:"bytes,1,opt,name=label,proto3" json:"label,omitempty"`
+	// An empty value means that the label is absent.
+	OldValue string `protobuf:"bytes,2,opt,name=old_value,json=oldValue,proto3" json:"old_value,omitempty"`
+	NewValue string `protobuf:"bytes,3,opt,name=new_value,json=newValue,proto3" json:"new_value,omitempty"`
+	// The selector of the request, narrowed to each value.
+	OldMetric string `protobuf:"bytes,4,opt,name=old_metric,json=oldMetric,proto3" json:"old_metric,omitempty"`
+	NewMetric string `protobuf:"bytes,5,opt,name=new_metric,json=newMetric,proto3" json:"new_metric,omitempty"`
+	// The series with each value.
+	Old           *Comparison `protobuf:"bytes,6,opt,name=old,proto3" json:"old,omitempty"`
+	New           *Comparison `protobuf:"bytes,7,opt,name=new,proto3" json:"new,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Replacement) Reset() {
+	*x = Replacement{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Replacement) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Replacement) ProtoMessage() {}
+
+func (x *Replacement) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Replacement.ProtoReflect.Descriptor instead.
+func (*Replacement) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *Replacement) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *Replacement) GetOldValue() string {
+	if x != nil {
+		return x.OldValue
+	}
+	return ""
+}
+
+func (x *Replacement) GetNewValue() string {
+	if x != nil {
+		return x.NewValue
+	}
+	return ""
+}
+
+func (x *Replacement) GetOldMetric() string {
+	if x != nil {
+		return x.OldMetric
+	}
+	return ""
+}
+
+func (x *Replacement) GetNewMetric() string {
+	if x != nil {
+		return x.NewMetric
+	}
+	return ""
+}
+
+func (x *Replacement) GetOld() *Comparison {
+	if x != nil {
+		return x.Old
+	}
+	return nil
+}
+
+func (x *Replacement) GetNew() *Comparison {
+	if x != nil {
+		return x.New
+	}
+	return nil
+}
+
 // QuantileChange describes a quantile of all series in both windows.
 type QuantileChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8814,7 +8929,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8826,7 +8941,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8839,7 +8954,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -8867,7 +8982,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8879,7 +8994,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8892,7 +9007,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -8922,7 +9037,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8934,7 +9049,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8947,7 +9062,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -8982,7 +9097,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8994,7 +9109,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9007,7 +9122,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -9092,7 +9207,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9104,7 +9219,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9117,7 +9232,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -9368,7 +9483,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9380,7 +9495,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9393,7 +9508,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -9423,7 +9538,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9435,7 +9550,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9448,7 +9563,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -9501,7 +9616,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9513,7 +9628,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9526,7 +9641,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 type SharedSeriesResponse struct {
@@ -9543,7 +9658,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9555,7 +9670,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9568,7 +9683,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -9604,7 +9719,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9616,7 +9731,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9629,7 +9744,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -9666,7 +9781,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9678,7 +9793,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9691,7 +9806,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9726,7 +9841,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9738,7 +9853,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9751,7 +9866,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -9780,7 +9895,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9792,7 +9907,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9805,7 +9920,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -9835,7 +9950,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9847,7 +9962,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9860,7 +9975,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Limit) GetName() string {
@@ -9896,7 +10011,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9908,7 +10023,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9921,7 +10036,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Tier) GetWidth() string {
@@ -9966,7 +10081,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9978,7 +10093,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9991,7 +10106,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Member) GetId() string {
@@ -10086,7 +10201,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10098,7 +10213,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10111,7 +10226,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -10183,7 +10298,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10195,7 +10310,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10208,7 +10323,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -10248,7 +10363,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10260,7 +10375,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10273,7 +10388,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -10291,7 +10406,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10303,7 +10418,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10316,7 +10431,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 type TransferRequest struct {
@@ -10329,7 +10444,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10341,7 +10456,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10354,7 +10469,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -10373,7 +10488,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10385,7 +10500,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10398,7 +10513,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -10416,7 +10531,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10428,7 +10543,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10441,7 +10556,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 type TokensResponse struct {
@@ -10454,7 +10569,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10466,7 +10581,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10479,7 +10594,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -10512,7 +10627,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10524,7 +10639,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10537,7 +10652,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Token) GetName() string {
@@ -10605,7 +10720,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10617,7 +10732,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10630,7 +10745,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -10672,7 +10787,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10684,7 +10799,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10697,7 +10812,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -10722,7 +10837,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10734,7 +10849,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10747,7 +10862,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 type PeerExportRequest struct {
@@ -10769,7 +10884,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10781,7 +10896,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10794,7 +10909,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -10852,7 +10967,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10864,7 +10979,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10877,7 +10992,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -10908,7 +11023,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10920,7 +11035,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10933,7 +11048,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -10974,7 +11089,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10986,7 +11101,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10999,7 +11114,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -11024,7 +11139,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11036,7 +11151,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11049,7 +11164,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 type RetentionRequest struct {
@@ -11063,7 +11178,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11075,7 +11190,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11088,7 +11203,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -11108,7 +11223,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11120,7 +11235,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11133,7 +11248,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -11153,7 +11268,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11165,7 +11280,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11178,7 +11293,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -11202,7 +11317,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11214,7 +11329,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11227,7 +11342,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -11254,7 +11369,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11266,7 +11381,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11279,7 +11394,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -11298,7 +11413,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11310,7 +11425,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11323,7 +11438,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -11347,7 +11462,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11359,7 +11474,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11372,7 +11487,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -11413,7 +11528,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11425,7 +11540,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11438,7 +11553,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *NameRetention) GetName() string {
@@ -11497,7 +11612,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11509,7 +11624,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11522,7 +11637,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -11596,7 +11711,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11608,7 +11723,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11621,7 +11736,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 type ClockResponse struct {
@@ -11643,7 +11758,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11655,7 +11770,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11668,7 +11783,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11714,7 +11829,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11726,7 +11841,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11739,7 +11854,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 type SetClockRequest struct {
@@ -11752,7 +11867,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11764,7 +11879,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11777,7 +11892,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -11795,7 +11910,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11807,7 +11922,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11820,7 +11935,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 type VerifyResponse struct {
@@ -11835,7 +11950,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11847,7 +11962,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11860,7 +11975,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -11886,7 +12001,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11898,7 +12013,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11911,7 +12026,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -11936,7 +12051,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11948,7 +12063,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11961,7 +12076,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -12024,7 +12139,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12036,7 +12151,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12049,7 +12164,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -12162,7 +12277,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12174,7 +12289,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12187,7 +12302,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -12222,7 +12337,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12234,7 +12349,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12247,7 +12362,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -12294,7 +12409,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12306,7 +12421,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12319,7 +12434,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -12439,7 +12554,7 @@ type Erasure struct {
 
 func (x *Erasure) Reset() {
 	*x = Erasure{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12451,7 +12566,7 @@ func (x *Erasure) String() string {
 func (*Erasure) ProtoMessage() {}
 
 func (x *Erasure) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12464,7 +12579,7 @@ func (x *Erasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Erasure.ProtoReflect.Descriptor instead.
 func (*Erasure) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *Erasure) GetLabelSets() uint64 {
@@ -12520,7 +12635,7 @@ type EraseNamesRequest struct {
 
 func (x *EraseNamesRequest) Reset() {
 	*x = EraseNamesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12532,7 +12647,7 @@ func (x *EraseNamesRequest) String() string {
 func (*EraseNamesRequest) ProtoMessage() {}
 
 func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12545,7 +12660,7 @@ func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesRequest.ProtoReflect.Descriptor instead.
 func (*EraseNamesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *EraseNamesRequest) GetClusterId() string {
@@ -12574,7 +12689,7 @@ type EraseNamesResponse struct {
 
 func (x *EraseNamesResponse) Reset() {
 	*x = EraseNamesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12586,7 +12701,7 @@ func (x *EraseNamesResponse) String() string {
 func (*EraseNamesResponse) ProtoMessage() {}
 
 func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12599,7 +12714,7 @@ func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesResponse.ProtoReflect.Descriptor instead.
 func (*EraseNamesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *EraseNamesResponse) GetErasure() *Erasure {
@@ -12626,7 +12741,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12638,7 +12753,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12651,7 +12766,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -12674,7 +12789,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12686,7 +12801,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12699,7 +12814,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -12740,7 +12855,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12752,7 +12867,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12765,7 +12880,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *BackupHead) GetId() string {
@@ -12813,7 +12928,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12825,7 +12940,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12838,7 +12953,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -12860,7 +12975,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12872,7 +12987,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12885,7 +13000,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -12918,7 +13033,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12930,7 +13045,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12943,7 +13058,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -12997,7 +13112,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13009,7 +13124,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13022,7 +13137,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *NameUsage) GetName() string {
@@ -13114,7 +13229,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13126,7 +13241,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13139,7 +13254,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -13227,7 +13342,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13239,7 +13354,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13252,7 +13367,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -13358,7 +13473,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13370,7 +13485,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13383,7 +13498,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -13506,7 +13621,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13518,7 +13633,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13531,7 +13646,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -13579,7 +13694,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13591,7 +13706,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13604,7 +13719,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -13650,7 +13765,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13662,7 +13777,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13675,7 +13790,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -13807,7 +13922,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13819,7 +13934,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13832,7 +13947,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -13963,7 +14078,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13975,7 +14090,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13988,7 +14103,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -14053,7 +14168,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14065,7 +14180,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14078,7 +14193,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -14117,7 +14232,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14129,7 +14244,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14142,7 +14257,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -14207,7 +14322,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14219,7 +14334,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14232,7 +14347,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -14356,7 +14471,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14368,7 +14483,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14381,7 +14496,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -14405,7 +14520,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14417,7 +14532,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14430,7 +14545,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -14493,7 +14608,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14505,7 +14620,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14518,7 +14633,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -14607,7 +14722,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14619,7 +14734,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14632,7 +14747,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *Hint) GetGiven() string {
@@ -14752,7 +14867,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14764,7 +14879,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14777,7 +14892,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -14813,7 +14928,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14825,7 +14940,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14838,7 +14953,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -14869,7 +14984,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14881,7 +14996,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14894,7 +15009,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14956,7 +15071,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14968,7 +15083,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14981,7 +15096,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -15103,7 +15218,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15115,7 +15230,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15128,7 +15243,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *SendersMember) GetId() string {
@@ -15165,7 +15280,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15177,7 +15292,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15190,7 +15305,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -15224,7 +15339,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15236,7 +15351,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15249,7 +15364,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15299,7 +15414,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15311,7 +15426,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15324,7 +15439,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -15454,7 +15569,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15466,7 +15581,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15479,7 +15594,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -15616,7 +15731,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15628,7 +15743,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15641,7 +15756,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *Disruption) GetName() string {
@@ -15735,7 +15850,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15747,7 +15862,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15760,7 +15875,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -15825,7 +15940,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15837,7 +15952,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15850,7 +15965,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *MetricChange) GetName() string {
@@ -15965,7 +16080,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15977,7 +16092,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15990,7 +16105,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -16822,7 +16937,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xa6\x06\n" +
+	"\b_partial\"\xdd\x06\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\averdict\x18\x01 \x01(\tR\averdict\x12\x19\n" +
 	"\x05doubt\x18\x02 \x01(\tH\x00R\x05doubt\x88\x01\x01\x12%\n" +
@@ -16844,7 +16959,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06movers\x18\x0f \x03(\v2\r.dmt.v1.MoverR\x06movers\x12?\n" +
 	"\x0fother_quantiles\x18\x10 \x03(\v2\x16.dmt.v1.QuantileChangeR\x0eotherQuantiles\x12\x17\n" +
 	"\x04unit\x18\x11 \x01(\tH\x01R\x04unit\x88\x01\x01\x127\n" +
-	"\tall_units\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\x12 \n" +
+	"\tall_units\x18\x12 \x01(\v2\x1a.google.protobuf.ListValueR\ballUnits\x125\n" +
+	"\vreplacement\x18\x13 \x01(\v2\x13.dmt.v1.ReplacementR\vreplacement\x12 \n" +
 	"\x04hint\x18F \x01(\v2\f.dmt.v1.HintR\x04hintB\b\n" +
 	"\x06_doubtB\a\n" +
 	"\x05_unitJ\x04\b\x0e\x10\x0f\"\xec\x02\n" +
@@ -16873,7 +16989,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fAliasesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
-	"\x05_node\"\xb2\x03\n" +
+	"\x05_node\"\xd9\x03\n" +
 	"\x05Mover\x121\n" +
 	"\x06labels\x18\x01 \x03(\v2\x19.dmt.v1.Mover.LabelsEntryR\x06labels\x12\x17\n" +
 	"\x04node\x18\x02 \x01(\tH\x00R\x04node\x88\x01\x01\x124\n" +
@@ -16883,7 +16999,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"baseMetric\x12\x16\n" +
 	"\x06change\x18\x06 \x01(\tR\x06change\x12.\n" +
 	"\bselected\x18\a \x01(\v2\x12.dmt.v1.ComparisonR\bselected\x12\x1b\n" +
-	"\x06factor\x18\b \x01(\x01H\x01R\x06factor\x88\x01\x01\x1a9\n" +
+	"\x06factor\x18\b \x01(\x01H\x01R\x06factor\x88\x01\x01\x12\x1a\n" +
+	"\x06is_new\x18\t \x01(\bH\x02R\x05isNew\x88\x01\x01\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a:\n" +
@@ -16891,7 +17008,18 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\a\n" +
 	"\x05_nodeB\t\n" +
-	"\a_factor\"D\n" +
+	"\a_factorB\t\n" +
+	"\a_is_new\"\xe7\x01\n" +
+	"\vReplacement\x12\x14\n" +
+	"\x05label\x18\x01 \x01(\tR\x05label\x12\x1b\n" +
+	"\told_value\x18\x02 \x01(\tR\boldValue\x12\x1b\n" +
+	"\tnew_value\x18\x03 \x01(\tR\bnewValue\x12\x1d\n" +
+	"\n" +
+	"old_metric\x18\x04 \x01(\tR\toldMetric\x12\x1d\n" +
+	"\n" +
+	"new_metric\x18\x05 \x01(\tR\tnewMetric\x12$\n" +
+	"\x03old\x18\x06 \x01(\v2\x12.dmt.v1.ComparisonR\x03old\x12$\n" +
+	"\x03new\x18\a \x01(\v2\x12.dmt.v1.ComparisonR\x03new\"D\n" +
 	"\x0eQuantileChange\x12\f\n" +
 	"\x01q\x18\x01 \x01(\x01R\x01q\x12$\n" +
 	"\x03all\x18\x02 \x01(\v2\x12.dmt.v1.ComparisonR\x03all\"\\\n" +
@@ -17608,7 +17736,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 196)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 197)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -17707,110 +17835,111 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*ComparedWindow)(nil),          // 94: dmt.v1.ComparedWindow
 	(*Cause)(nil),                   // 95: dmt.v1.Cause
 	(*Mover)(nil),                   // 96: dmt.v1.Mover
-	(*QuantileChange)(nil),          // 97: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 98: dmt.v1.Comparison
-	(*Portion)(nil),                 // 99: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 100: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 101: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 102: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 103: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 104: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 105: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 106: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 107: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 108: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 109: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 110: dmt.v1.Limit
-	(*Tier)(nil),                    // 111: dmt.v1.Tier
-	(*Member)(nil),                  // 112: dmt.v1.Member
-	(*JoinRequest)(nil),             // 113: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 114: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 115: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 116: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 117: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 118: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 119: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 120: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 121: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 122: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 123: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 124: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 125: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 126: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 127: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 128: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 129: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 130: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 131: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 132: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 133: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 134: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 135: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 136: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 137: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 138: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 139: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 140: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 141: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 142: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 143: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 144: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 145: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 146: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 147: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 148: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 149: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 150: dmt.v1.CompactResponse
-	(*Erasure)(nil),                 // 151: dmt.v1.Erasure
-	(*EraseNamesRequest)(nil),       // 152: dmt.v1.EraseNamesRequest
-	(*EraseNamesResponse)(nil),      // 153: dmt.v1.EraseNamesResponse
-	(*BackupRequest)(nil),           // 154: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 155: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 156: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 157: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 158: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 159: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 160: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 161: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 162: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 163: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 164: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 165: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 166: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 167: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 168: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 169: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 170: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 171: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 172: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 173: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 174: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 175: dmt.v1.Hint
-	(*HintCondition)(nil),           // 176: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 177: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 178: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 179: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 180: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 181: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 182: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 183: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 184: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 185: dmt.v1.Disruption
-	(*Requests)(nil),                // 186: dmt.v1.Requests
-	(*MetricChange)(nil),            // 187: dmt.v1.MetricChange
-	(*Period)(nil),                  // 188: dmt.v1.Period
-	nil,                             // 189: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 190: dmt.v1.Cause.LabelsEntry
-	nil,                             // 191: dmt.v1.Cause.AliasesEntry
-	nil,                             // 192: dmt.v1.Mover.LabelsEntry
-	nil,                             // 193: dmt.v1.Mover.AliasesEntry
-	nil,                             // 194: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 195: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 196: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 197: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 198: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 199: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 200: google.protobuf.Struct
+	(*Replacement)(nil),             // 97: dmt.v1.Replacement
+	(*QuantileChange)(nil),          // 98: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 99: dmt.v1.Comparison
+	(*Portion)(nil),                 // 100: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 101: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 102: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 103: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 104: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 105: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 106: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 107: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 108: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 109: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 110: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 111: dmt.v1.Limit
+	(*Tier)(nil),                    // 112: dmt.v1.Tier
+	(*Member)(nil),                  // 113: dmt.v1.Member
+	(*JoinRequest)(nil),             // 114: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 115: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 116: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 117: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 118: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 119: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 120: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 121: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 122: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 123: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 124: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 125: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 126: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 127: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 128: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 129: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 130: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 131: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 132: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 133: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 134: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 135: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 136: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 137: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 138: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 139: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 140: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 141: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 142: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 143: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 144: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 145: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 146: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 147: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 148: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 149: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 150: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 151: dmt.v1.CompactResponse
+	(*Erasure)(nil),                 // 152: dmt.v1.Erasure
+	(*EraseNamesRequest)(nil),       // 153: dmt.v1.EraseNamesRequest
+	(*EraseNamesResponse)(nil),      // 154: dmt.v1.EraseNamesResponse
+	(*BackupRequest)(nil),           // 155: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 156: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 157: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 158: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 159: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 160: dmt.v1.UsageResponse
+	(*NameUsage)(nil),               // 161: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 162: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 163: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 164: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 165: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 166: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 167: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 168: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 169: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 170: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 171: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 172: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 173: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 174: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 175: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 176: dmt.v1.Hint
+	(*HintCondition)(nil),           // 177: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 178: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 179: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 180: dmt.v1.SenderOutcome
+	(*SendersMember)(nil),           // 181: dmt.v1.SendersMember
+	(*PeerSendersRequest)(nil),      // 182: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 183: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 184: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 185: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 186: dmt.v1.Disruption
+	(*Requests)(nil),                // 187: dmt.v1.Requests
+	(*MetricChange)(nil),            // 188: dmt.v1.MetricChange
+	(*Period)(nil),                  // 189: dmt.v1.Period
+	nil,                             // 190: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 191: dmt.v1.Cause.LabelsEntry
+	nil,                             // 192: dmt.v1.Cause.AliasesEntry
+	nil,                             // 193: dmt.v1.Mover.LabelsEntry
+	nil,                             // 194: dmt.v1.Mover.AliasesEntry
+	nil,                             // 195: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 196: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 197: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 198: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 199: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 200: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 201: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -17818,7 +17947,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	174, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	175, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -17842,49 +17971,49 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	29,  // 26: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
 	34,  // 27: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
 	27,  // 28: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	189, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	190, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
 	30,  // 30: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
 	34,  // 31: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
 	28,  // 32: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
 	38,  // 33: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	197, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	197, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	197, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	197, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	198, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	198, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	198, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	198, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	50,  // 38: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	197, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	198, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
 	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	198, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	198, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	197, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	175, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	199, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	199, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	198, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	176, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	197, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	197, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	198, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	198, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	199, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	199, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	199, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	200, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	200, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	200, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
 	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
 	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	197, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	197, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	197, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	199, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	199, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	198, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	198, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	198, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	200, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	200, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	200, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	201, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
 	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	198, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	199, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
 	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
 	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
 	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
@@ -17892,323 +18021,326 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	199, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	199, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	199, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	199, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	199, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	200, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	200, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	200, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	200, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	200, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	199, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	199, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	199, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	199, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	200, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	200, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	200, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	200, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	198, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	175, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	199, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	176, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
 	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
 	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
 	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
 	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	197, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	197, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	198, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	198, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	198, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	198, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	197, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	197, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	199, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	199, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	198, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	198, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	198, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	175, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	197, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	199, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	176, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	198, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
 	74,  // 111: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
 	74,  // 112: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
 	77,  // 113: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
 	77,  // 114: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
 	77,  // 115: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
 	77,  // 116: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
-	197, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	197, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	198, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	198, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 119: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 120: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	197, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	197, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	197, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	197, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	198, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	198, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	198, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	198, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 125: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 126: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	81,  // 127: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	197, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	197, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	198, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	198, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 130: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
 	87,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	198, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	197, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	197, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	197, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	197, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	197, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	197, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	197, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	197, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	199, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	198, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	198, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	198, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	198, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	198, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	198, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	198, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	198, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	91,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	91,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	90,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	198, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	198, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	197, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	198, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	175, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	199, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	199, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	198, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	199, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	176, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
 	60,  // 152: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	60,  // 153: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	91,  // 154: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	199, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	199, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	199, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	199, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	200, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	200, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	200, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	200, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	95,  // 159: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	94,  // 160: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	94,  // 161: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	98,  // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	98,  // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	198, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	198, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	99,  // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	99,  // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	199, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	199, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	96,  // 166: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	97,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	198, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	175, // 169: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	197, // 170: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	197, // 171: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	197, // 172: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	197, // 173: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 174: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	197, // 175: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	190, // 176: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	191, // 177: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	98,  // 178: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	98,  // 179: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	192, // 180: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	193, // 181: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	98,  // 182: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	98,  // 183: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	99,  // 184: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	99,  // 185: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 186: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	197, // 187: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	111, // 188: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	112, // 189: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	109, // 190: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	110, // 191: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	108, // 192: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	197, // 193: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	107, // 194: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	102, // 195: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	197, // 196: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
-	103, // 197: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	101, // 198: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	106, // 199: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	197, // 200: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	194, // 201: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	112, // 202: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	121, // 203: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	197, // 204: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	197, // 205: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	197, // 206: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	121, // 207: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	127, // 208: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	138, // 209: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	133, // 210: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	133, // 211: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	133, // 212: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	137, // 213: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	197, // 214: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	197, // 215: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	197, // 216: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	197, // 217: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	197, // 218: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	197, // 219: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	197, // 220: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	197, // 221: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	112, // 222: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	147, // 223: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	148, // 224: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	150, // 225: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
-	151, // 226: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
-	151, // 227: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
-	156, // 228: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	157, // 229: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	197, // 230: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	160, // 231: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	161, // 232: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	197, // 233: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	111, // 234: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 235: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	197, // 236: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	197, // 237: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	199, // 238: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	199, // 239: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	164, // 240: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 241: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 242: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	199, // 243: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	199, // 244: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	169, // 245: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	168, // 246: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	169, // 247: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	168, // 248: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	195, // 249: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	169, // 250: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	108, // 251: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	169, // 252: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	175, // 253: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	176, // 254: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	179, // 255: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	180, // 256: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	198, // 257: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	197, // 258: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	197, // 259: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	179, // 260: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	197, // 261: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	187, // 262: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	197, // 263: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	197, // 264: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	198, // 265: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	198, // 266: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	198, // 267: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	185, // 268: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	198, // 269: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	197, // 270: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	186, // 271: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	186, // 272: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	196, // 273: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	197, // 274: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	197, // 275: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	197, // 276: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	188, // 277: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	188, // 278: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 279: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 280: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	197, // 281: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	197, // 282: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 283: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 284: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 285: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 286: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 287: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 288: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 289: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 290: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 291: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 292: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 293: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 294: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 295: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 296: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 297: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 298: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	177, // 299: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 300: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 301: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 302: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 303: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 304: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 305: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 306: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	183, // 307: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	100, // 308: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	113, // 309: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	115, // 310: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	117, // 311: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	130, // 312: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	131, // 313: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	134, // 314: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	135, // 315: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	139, // 316: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	141, // 317: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	142, // 318: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	119, // 319: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	122, // 320: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	123, // 321: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	143, // 322: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	145, // 323: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	104, // 324: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	158, // 325: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	149, // 326: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	154, // 327: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	166, // 328: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	170, // 329: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	172, // 330: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 331: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	165, // 332: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	125, // 333: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	128, // 334: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	181, // 335: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 336: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	152, // 337: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
-	11,  // 338: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 339: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 340: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 341: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 342: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 343: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 344: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 345: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 346: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 347: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 348: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 349: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 350: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 351: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	178, // 352: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 353: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 354: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 355: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 356: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 357: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 358: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 359: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	184, // 360: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	101, // 361: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	114, // 362: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	116, // 363: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	118, // 364: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	132, // 365: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	132, // 366: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	136, // 367: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	136, // 368: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	140, // 369: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	140, // 370: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	140, // 371: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	120, // 372: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	121, // 373: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	124, // 374: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	144, // 375: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	146, // 376: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	105, // 377: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	159, // 378: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	150, // 379: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	155, // 380: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	167, // 381: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	171, // 382: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	173, // 383: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 384: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	147, // 385: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	126, // 386: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	129, // 387: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	182, // 388: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 389: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	153, // 390: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
-	338, // [338:391] is the sub-list for method output_type
-	285, // [285:338] is the sub-list for method input_type
-	285, // [285:285] is the sub-list for extension type_name
-	285, // [285:285] is the sub-list for extension extendee
-	0,   // [0:285] is the sub-list for field type_name
+	98,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	199, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	97,  // 169: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
+	176, // 170: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	198, // 171: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	198, // 172: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	198, // 173: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	198, // 174: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 175: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	198, // 176: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	191, // 177: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	192, // 178: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	99,  // 179: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	99,  // 180: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	193, // 181: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	194, // 182: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	99,  // 183: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	99,  // 184: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
+	99,  // 185: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
+	99,  // 186: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	100, // 187: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	100, // 188: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 189: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	198, // 190: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	112, // 191: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	113, // 192: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	110, // 193: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	111, // 194: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	109, // 195: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	198, // 196: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	108, // 197: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	103, // 198: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	198, // 199: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
+	104, // 200: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	102, // 201: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	107, // 202: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	198, // 203: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	195, // 204: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	113, // 205: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	122, // 206: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	198, // 207: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	198, // 208: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	198, // 209: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	122, // 210: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	128, // 211: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	139, // 212: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	134, // 213: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	134, // 214: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	134, // 215: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	138, // 216: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	198, // 217: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	198, // 218: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	198, // 219: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	198, // 220: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	198, // 221: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	198, // 222: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	198, // 223: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	198, // 224: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	113, // 225: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	148, // 226: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	149, // 227: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	151, // 228: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
+	152, // 229: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
+	152, // 230: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
+	157, // 231: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	158, // 232: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	198, // 233: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	161, // 234: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	162, // 235: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	198, // 236: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	112, // 237: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 238: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	198, // 239: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	198, // 240: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	200, // 241: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	200, // 242: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	165, // 243: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 244: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 245: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	200, // 246: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	200, // 247: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	170, // 248: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	169, // 249: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	170, // 250: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	169, // 251: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	196, // 252: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	170, // 253: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	109, // 254: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	170, // 255: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	176, // 256: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	177, // 257: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	180, // 258: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	181, // 259: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	199, // 260: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	198, // 261: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	198, // 262: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	180, // 263: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	198, // 264: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	188, // 265: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	198, // 266: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	198, // 267: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	199, // 268: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	199, // 269: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	199, // 270: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	186, // 271: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	199, // 272: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	198, // 273: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	187, // 274: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	187, // 275: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	197, // 276: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	198, // 277: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	198, // 278: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	198, // 279: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	189, // 280: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	189, // 281: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 282: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 283: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	198, // 284: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	198, // 285: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 286: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 287: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 288: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 289: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 290: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 291: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 292: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 293: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 294: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 295: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 296: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 297: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 298: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 299: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 300: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 301: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	178, // 302: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 303: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 304: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 305: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 306: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 307: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 308: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 309: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	184, // 310: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	101, // 311: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	114, // 312: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	116, // 313: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	118, // 314: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	131, // 315: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	132, // 316: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	135, // 317: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	136, // 318: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	140, // 319: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	142, // 320: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	143, // 321: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	120, // 322: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	123, // 323: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	124, // 324: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	144, // 325: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	146, // 326: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	105, // 327: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	159, // 328: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	150, // 329: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	155, // 330: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	167, // 331: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	171, // 332: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	173, // 333: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 334: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	166, // 335: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	126, // 336: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	129, // 337: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	182, // 338: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	35,  // 339: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	153, // 340: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
+	11,  // 341: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 342: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 343: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 344: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 345: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 346: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 347: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 348: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 349: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 350: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 351: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 352: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 353: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 354: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	179, // 355: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 356: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 357: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 358: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 359: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 360: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 361: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 362: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	185, // 363: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	102, // 364: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	115, // 365: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	117, // 366: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	119, // 367: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	133, // 368: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	133, // 369: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	137, // 370: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	137, // 371: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	141, // 372: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	141, // 373: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	141, // 374: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	121, // 375: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	122, // 376: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	125, // 377: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	145, // 378: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	147, // 379: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	106, // 380: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	160, // 381: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	151, // 382: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	156, // 383: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	168, // 384: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	172, // 385: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	174, // 386: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 387: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	148, // 388: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	127, // 389: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	130, // 390: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	183, // 391: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	36,  // 392: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	154, // 393: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
+	341, // [341:394] is the sub-list for method output_type
+	288, // [288:341] is the sub-list for method input_type
+	288, // [288:288] is the sub-list for extension type_name
+	288, // [288:288] is the sub-list for extension extendee
+	0,   // [0:288] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -18246,31 +18378,31 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[94].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[99].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[100].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[149].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[101].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[169].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[178].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[182].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[179].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[183].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[185].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[184].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[186].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[187].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   196,
+			NumMessages:   197,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
