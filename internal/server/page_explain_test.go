@@ -176,3 +176,17 @@ func TestExplainPage_ShowsMoversAndTheOtherQuantile(t *testing.T) {
 		wantPage(t, c, linkAfter(t, c, path, `id="other-quantile"`), 200, "The p99 went", "one selector")
 	})
 }
+
+func TestExplainPage_LinksToTheValuesOfAReplacedLabel(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		c := dial(t, cluster.Addr(0))
+		addLatencies(t, cluster, `lat{version="v1"}`, "web-1", 15, 400, 1000)
+		addLatencies(t, cluster, fmt.Sprintf("lat{version=%q}", hostileRoute), "web-1", 5, 400, 2000)
+
+		path := explainPath("lat{*}")
+		wantPage(t, c, path, 200, "grew from 0% to 100% of the values, while version=&#34;v1&#34; fell from 100% to 0%")
+		wantPage(t, c, linkAfter(t, c, path, `id="replacement"`), 200, "800 values", "Group by <strong>version</strong>")
+	})
+}

@@ -2,9 +2,11 @@ package display
 
 import (
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -40,22 +42,104 @@ func timesChanged(factor float64, change window.Change) string {
 	return fmt.Sprintf("%.6g times %s", twoDigits, change)
 }
 
+// AverageChange is like MoverChange, for a text that also has the mover's quantile.
+func AverageChange(m window.Mover) string {
+	return MoverChange(m) + " on average"
+}
+
+// maxUnremarked is the ratio up to which the change of a mover's quantile counts as equal to its factor. A lower one
+// would remark on rounding and chance, and a higher one would leave two different factors unexplained.
+const maxUnremarked = 1.2
+
 // MoverDetail describes the quantile q of a mover, its share of the values and its aliases, in sentences.
 func MoverDetail(q float64, m window.Mover) string {
-	share := 100 * m.Selected.Current.Share
-	text := fmt.Sprintf("They have %.3g%% of the values, and their %s %s.", share, QuantileName(q), Movement(m.Selected))
-	if m.Selected.Base.Count == 0 {
-		text = fmt.Sprintf("They are new, have %.3g%% of the values, and are compared with the series that they replace.", share)
+	before, after := m.Selected.Base, m.Selected.Current
+	name := QuantileName(q)
+
+	var text string
+	switch {
+	case before.Count == 0:
+		text = fmt.Sprintf("They are new, have %s of the values, and are compared with the series that they replace.", percent(after))
+	case m.IsNew:
+		text = fmt.Sprintf("They grew from %s to %s of the values, and are compared with the series that they replace.",
+			percent(before), percent(after))
+	default:
+		text = fmt.Sprintf("They have %s of the values, and their %s %s.", percent(after), name, Movement(m.Selected))
+
+		mismatch := math.Abs(math.Log(printedRatio(m.Selected) / m.Factor))
+		agrees := m.Factor == 0 || mismatch <= math.Log(maxUnremarked)
+		if !agrees || !showsShift(m.Selected, m.Change) {
+			text += fmt.Sprintf(" The average is over all values of each series, so the %s can differ.", name)
+		}
 	}
 	return text + aliasSentence(m.Aliases)
+}
+
+// percent formats the share of a portion.
+func percent(p window.Portion) string {
+	return fmt.Sprintf("%.3g%%", 100*p.Share)
+}
+
+// printedValues returns the quantiles of c as Value rounds them. One that is printed as a range is NaN, so it fails
+// every comparison.
+func printedValues(c window.Comparison) (from, to float64) {
+	parse := func(p window.Portion) float64 {
+		v, err := strconv.ParseFloat(Value(p.Quantile), 64)
+		if err != nil {
+			return math.NaN()
+		}
+		return v
+	}
+	return parse(c.Base), parse(c.Current)
+}
+
+func printedRatio(c window.Comparison) float64 {
+	from, to := printedValues(c)
+	return to / from
+}
+
+// minVisible is the relative change from which a quantile supports the words "slower" and "faster". A lower one would
+// count its noise, and a higher one would doubt the small shifts that can be causes.
+const minVisible = 0.03
+
+// showsShift reports whether the printed quantiles of c have moved in the direction of Slower or Faster.
+func showsShift(c window.Comparison, change window.Change) bool {
+	from, to := printedValues(c)
+	lower, upper := c.Base.Quantile, c.Current.Quantile
+	if change == window.Faster {
+		from, to = to, from
+		lower, upper = upper, lower
+	}
+
+	// A quantile in an open bucket has only one bound.
+	isBeyond := (lower.OpenBelow || upper.OpenAbove) && !lower.OpenAbove && !upper.OpenBelow && lower.Upper.Cmp(upper.Lower) <= 0
+	return to-from > minVisible*math.Abs(from) || isBeyond
 }
 
 // NoMovers is the sentence for an explanation without movers.
 const NoMovers = "No single label or node has clearly moved further than the others."
 
-// OtherQuantile states that another quantile has moved, in a sentence.
-func OtherQuantile(c window.QuantileChange) string {
-	return fmt.Sprintf("The %s has moved further: it %s.", QuantileName(c.Q), Movement(c.All))
+// OtherQuantile states that the first of the other quantiles of e has moved, in a sentence.
+func OtherQuantile(e window.Explanation) string {
+	other := e.OtherQuantiles[0]
+	size := func(c window.Comparison) float64 { return math.Abs(math.Log(printedRatio(c))) }
+
+	// The quantile of the query may have moved further, in the other direction or by chance.
+	how := "has clearly moved"
+	if size(other.All) > size(e.All) {
+		how = "has moved further"
+	}
+	return fmt.Sprintf("The %s %s: it %s.", QuantileName(other.Q), how, Movement(other.All))
+}
+
+// Replacement states which value of a label has replaced which, in a sentence.
+func Replacement(r *window.Replacement) string {
+	condition := func(value string) string {
+		return Labels([]window.Label{{Name: r.Label, Value: value}})
+	}
+	return fmt.Sprintf("%s grew from %s to %s of the values, while %s fell from %s to %s.",
+		condition(r.NewValue), percent(r.New.Base), percent(r.New.Current),
+		condition(r.OldValue), percent(r.Old.Base), percent(r.Old.Current))
 }
 
 // WithUnit applies formatUnit to the movement of c in a sentence, and leaves the other numbers of the sentence alone.
@@ -73,12 +157,9 @@ func Movement(c window.Comparison) string {
 	return "went from " + from + " to " + to
 }
 
-var verdictTexts = map[string]string{
-	string(window.Everywhere):  "The change is spread over the series, and no selector stands out.",
-	string(window.Unchanged):   "Any change is too small to explain.",
-	string(window.FewValues):   "There are too few values to tell a change from chance: compare longer windows, or a less extreme quantile.",
-	string(window.WideBuckets): "The buckets of the histograms are too wide to tell whether it has changed; see " + Manual + ".",
-	string(window.NoisySeries): "Series have moved so much in both directions that none stands out: compare longer windows.",
+// showsChange reports whether Movement prints two different values.
+func showsChange(c window.Comparison) bool {
+	return Value(c.Base.Quantile) != Value(c.Current.Quantile)
 }
 
 // Verdict states the verdict of an explanation in two sentences.
@@ -86,39 +167,80 @@ func Verdict(e window.Explanation) string {
 	if e.All.Base.Count == 0 || e.All.Current.Count == 0 {
 		return "One of the windows has no values, so there is nothing to compare."
 	}
-	text := verdictTexts[string(e.Verdict)] + verdictTexts[string(e.Doubt)]
-	n := len(e.Causes)
-	if e.Verdict == window.Everywhere && e.Series == 1 && string(e.Current.Metric) == e.Current.Metric.Name()+"{*}" {
-		text = "Only one series is selected, so there are no labels to compare."
-	} else if e.Verdict == window.Everywhere && e.Series == 1 {
-		text = "Only one series is selected; " + e.Current.Metric.Name() + "{*} selects all label sets."
-	} else if e.Verdict == window.Unchanged && len(e.Movers) > 0 {
-		text = "Any change of it is too small to explain, but some series have moved."
-	} else if e.Verdict == window.Everywhere && len(e.Movers) > 0 {
-		text = "No selector accounts for the change alone, but some series have moved further than the others."
-	} else if n == 1 {
-		text = "The evidence points to one selector."
-	} else if n > 1 {
-		text = fmt.Sprintf("The evidence points to %d selectors, the strongest first.", n)
+
+	movement := Movement(e.All)
+	if !showsChange(e.All) && (e.Verdict == window.Localised || e.Verdict == window.Everywhere) {
+		movement += ", but the values around it have moved"
 	}
-	return fmt.Sprintf("The %s %s. %s", QuantileName(e.Q), Movement(e.All), text)
+	return fmt.Sprintf("The %s %s. %s", QuantileName(e.Q), movement, describeVerdict(e))
+}
+
+// describeVerdict returns the second sentence of Verdict.
+func describeVerdict(e window.Explanation) string {
+	allLabelSets := e.Current.Metric.Name() + "{*}"
+	leastCount := min(e.All.Base.Count, e.All.Current.Count)
+
+	switch {
+	case len(e.Causes) == 1:
+		return "The evidence points to one selector."
+	case len(e.Causes) > 1:
+		return fmt.Sprintf("The evidence points to %d selectors, the strongest first.", len(e.Causes))
+
+	case e.Verdict == window.Everywhere && e.Series == 1 && string(e.Current.Metric) == allLabelSets:
+		return "Only one series is selected, so there are no labels to compare."
+	case e.Verdict == window.Everywhere && e.Series == 1:
+		return "Only one series is selected; " + allLabelSets + " selects all label sets."
+	case e.Verdict == window.Everywhere && len(e.Movers) > 0:
+		return "No selector accounts for the change alone, but some series have moved further than the others."
+	case e.Verdict == window.Everywhere:
+		return "The change is spread over the series, and no selector stands out."
+
+	case e.Verdict == window.Unchanged && len(e.Movers) > 0:
+		return "Any change of it is too small to explain, but some series have moved."
+	case e.Verdict == window.Unchanged && len(e.OtherQuantiles) > 0:
+		return "Any change of it is too small to explain."
+	case e.Verdict == window.Unchanged:
+		return "Any change is too small to explain."
+
+	case e.Doubt == window.WideBuckets:
+		return "The buckets of the histograms are too wide to tell whether it has changed; see " + Manual + "."
+	case e.Doubt == window.NoisySeries && len(e.Movers) > 0:
+		return "Series have moved so much in both directions that none accounts for it: compare longer windows."
+	case e.Doubt == window.NoisySeries:
+		return "Series have moved so much in both directions that none stands out: compare longer windows."
+	case evaluate.IsTooFew(e.Q, float64(leastCount)):
+		return "There are too few values to tell a change from chance: compare longer windows, or a less extreme quantile."
+	default:
+		return "Any difference could be chance."
+	}
 }
 
 // Change describes the change of a cause in a sentence.
 func Change(c window.Cause) string {
 	before, after := c.Selected.Base, c.Selected.Current
-	text := "These series became " + string(c.Change) + "."
-	switch isTraffic := c.Change == window.Busier || c.Change == window.Quieter; {
+	isTraffic := c.Change == window.Busier || c.Change == window.Quieter
+	showsTraffic := percent(before) != percent(after) && (after.Share > before.Share) == (c.Change == window.Busier)
+
+	var text string
+	switch {
 	case isTraffic && before.Count == 0:
-		text = fmt.Sprintf("These series are new, and have %.3g%% of the values.", 100*after.Share)
+		text = fmt.Sprintf("These series are new, and have %s of the values.", percent(after))
 	case isTraffic && after.Count == 0:
-		text = fmt.Sprintf("These series have ended, and had %.3g%% of the values.", 100*before.Share)
-	case isTraffic:
-		text = fmt.Sprintf("These series became %s, from %.3g%% to %.3g%% of the values.", c.Change, 100*before.Share, 100*after.Share)
+		text = fmt.Sprintf("These series have ended, and had %s of the values.", percent(before))
+	case isTraffic && showsTraffic:
+		text = fmt.Sprintf("These series became %s, from %s to %s of the values.", c.Change, percent(before), percent(after))
+	case isTraffic: // nodes are weighted, or predecessors have a part of the traffic
+		text = fmt.Sprintf("These series became %s than comparable series, although their share of all values went from %s to %s.",
+			c.Change, percent(before), percent(after))
+
 	case before.Count == 0:
-		text = "These series are new, and " + string(c.Change) + " than comparable series were before."
+		text = fmt.Sprintf("These series are new, and %s than comparable series were before.", c.Change)
 	case after.Count == 0:
-		text = "These series have ended, and comparable series are now " + string(c.Change) + "."
+		text = fmt.Sprintf("These series have ended, and comparable series are now %s.", c.Change)
+	case showsShift(c.Selected, c.Change):
+		text = fmt.Sprintf("These series became %s.", c.Change)
+	default: // such values can cross the quantile of all series, but not their own
+		text = fmt.Sprintf("Some values of these series became %s, although their own quantile does not show it.", c.Change)
 	}
 	return text + aliasSentence(c.Aliases)
 }
@@ -134,9 +256,14 @@ func aliasSentence(aliases []window.Label) string {
 // ExplanationNotes returns sentences on the series that no cause selects, and on the limits of the search.
 func ExplanationNotes(e window.Explanation) (notes []string) {
 	if rest := e.Remainder; len(e.Causes) > 0 && rest.Base.Count > 0 && rest.Current.Count > 0 {
-		ending := map[window.Verdict]string{
-			window.Everywhere: ", a change in which no selector stands out", window.Localised: ", and there are further causes",
-		}[e.RemainderVerdict]
+		ending := ""
+		switch {
+		case !showsChange(rest):
+		case e.RemainderVerdict == window.Everywhere:
+			ending = ", a change in which no selector stands out"
+		case e.RemainderVerdict == window.Localised:
+			ending = ", and there are further causes"
+		}
 		notes = append(notes, fmt.Sprintf("Without the named series, the %s %s%s.", QuantileName(e.Q), Movement(rest), ending))
 	}
 	if e.Narrowed {

@@ -31,6 +31,10 @@ type explanationView struct {
 	OtherQuantile     string
 	OtherQuantileLink pageLink
 
+	// Replacement is the sentence on a label that a roll-out has replaced, and ReplacementLink shows its values.
+	Replacement     string
+	ReplacementLink pageLink
+
 	Movers   []moverView
 	NoMovers string // the sentence that replaces an empty list
 }
@@ -158,6 +162,7 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	}
 	x.setOtherQuantile(form, e, v.Unit)
 	x.setMovers(form, e, v.Unit, ui.Reader.Now().Unix())
+	x.setReplacement(form, e)
 
 	spans := comparisonRow{Name: "Span"}
 	for i, s := range []window.Span{e.Base.Span, e.Current.Span} {
@@ -192,10 +197,26 @@ func (x *explanationView) setOtherQuantile(form url.Values, e window.Explanation
 	}
 	other := e.OtherQuantiles[0]
 
-	x.OtherQuantile = display.WithUnit(display.OtherQuantile(other), other.All, unit.Format)
+	x.OtherQuantile = display.WithUnit(display.OtherQuantile(e), other.All, unit.Format)
 	x.OtherQuantileLink = pageLink{
 		Text: "Explain the " + display.QuantileName(other.Q),
 		Link: explainLink(form, "quantile", fmt.Sprint(other.Q)),
+	}
+}
+
+// setReplacement offers the metric page of both windows, with a line for each value of a replaced label.
+func (x *explanationView) setReplacement(form url.Values, e window.Explanation) {
+	if e.Replacement == nil {
+		return
+	}
+	from := min(e.Base.Span.From, e.Current.Span.From)
+	to := max(e.Base.Span.To, e.Current.Span.To)
+	form = withParams(withoutWindow(withoutBase(form)), "from", formatURLTime(from), "to", formatURLTime(to))
+
+	x.Replacement = display.Replacement(e.Replacement)
+	x.ReplacementLink = pageLink{
+		Text: "Compare them",
+		Link: metricLink(form, "quantile", "", "by", e.Replacement.Label, graphParam, statistic{q: e.Q}.String()),
 	}
 }
 
@@ -209,7 +230,7 @@ func (x *explanationView) setMovers(form url.Values, e window.Explanation, unit 
 		selection := window.Cause{Node: m.Node, Metric: m.Metric, Selected: m.Selected}
 		x.Movers = append(x.Movers, moverView{
 			pageLink: pageLink{Text: display.MoverConditions(m), Link: causeLink(form, e, selection, now)},
-			Change:   display.MoverChange(m),
+			Change:   display.AverageChange(m),
 			Detail:   display.WithUnit(display.MoverDetail(e.Q, m), m.Selected, unit.Format),
 		})
 	}
