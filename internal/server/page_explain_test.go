@@ -177,6 +177,34 @@ func TestExplainPage_ShowsMoversAndTheOtherQuantile(t *testing.T) {
 	})
 }
 
+func TestExplainPage_ComparesAMarkedSpanWithTheGraphBeforeIt(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 1)
+		c := dial(t, cluster.Addr(0))
+		for minutesAgo := int64(1); minutesAgo < 40; minutesAgo++ {
+			low := int64(1000)
+			addLatencies(t, cluster, `lat{route="/"}`, "web-1", minutesAgo, 100, low)
+			if minutesAgo <= 8 {
+				low *= 8
+			}
+			addLatencies(t, cluster, `lat{route="/pay"}`, "web-1", minutesAgo, 100, low)
+		}
+
+		// The minutes before the mark are slow too.
+		minutesAgo := func(n time.Duration) string { return time.Now().Add(-n * time.Minute).UTC().Format(time.RFC3339) }
+		mark := "&at=" + minutesAgo(6) + "/" + minutesAgo(4)
+		for _, last := range []string{"40m", "all"} {
+			offer := linkAfter(t, c, "/metric?metric=lat{*}&graph=p75&last="+last+mark, `id="explain"`)
+			wantPage(t, c, offer, 200, "one selector", "route=&#34;/pay&#34;", "became slower")
+		}
+
+		if offer := linkAfter(t, c, "/metric?metric=lat{*}&last=7m"+mark, `id="explain"`); strings.Contains(offer, "base_from") {
+			t.Errorf("the link is %s, want the preceding span as the base, because the graph shows less", offer)
+		}
+	})
+}
+
 func TestExplainPage_LinksToTheValuesOfAReplacedLabel(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {

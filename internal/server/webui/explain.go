@@ -73,6 +73,10 @@ func withoutBase(form url.Values) url.Values {
 func offerExplanation(form url.Values, span, marked window.Span) *pageLink {
 	text := "Explain this window"
 	if !marked.Empty() {
+		// The span just before the mark may be part of the same spike. The user compares the mark with the whole graph.
+		if span.From < marked.From-marked.Seconds() {
+			form = withParams(withoutBase(form), "base_from", formatURLTime(span.From), "base_to", formatURLTime(marked.From))
+		}
 		text, span = "Explain the marked span", marked
 	}
 	if span.From == window.MinTime {

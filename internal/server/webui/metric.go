@@ -288,7 +288,11 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if isChosen && !v.statistic.isRate {
 		explained = withParams(form, "quantile", fmt.Sprint(v.statistic.q))
 	}
-	v.Explain = offerExplanation(explained, span, marked)
+	shown := span
+	if span.From == window.MinTime && !marked.Empty() {
+		shown = g.series.Span
+	}
+	v.Explain = offerExplanation(explained, shown, marked)
 
 	if err := ui.fillTables(ctx, v, form, g, marked, compare); err != nil {
 		return err
