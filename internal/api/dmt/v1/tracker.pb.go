@@ -7922,8 +7922,8 @@ type Outlier struct {
 	// distance is not.
 	Mads *structpb.Value `protobuf:"bytes,7,opt,name=mads,proto3" json:"mads,omitempty"`
 	// How far the node's median lies above that of the typical node, less a margin for chance. It is
-	// negative below it, and 0 if the margin covers the difference or the node has fewer than three
-	// values. Absent before 0.11.0.
+	// negative below it, and 0 if the margin covers the difference or the node has only one
+	// value. Absent before 0.11.0.
 	Gap           *float64 `protobuf:"fixed64,8,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
