@@ -180,7 +180,8 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outlie
 		return o, nil
 	}
 
-	precision := all.Sketch().Precision()
+	fleet := fleetRanges{ensemble: e, nodes: len(nodes), all: all.Sketch(), usualByCount: make(map[uint64][2]float64)}
+	precision := fleet.all.Precision()
 	resolutions, limit := coarseResolutions(all, precision), intervalWidthLimitFor(precision)
 
 	medians := make([]sketch.Estimate, 0, len(nodes))
@@ -191,9 +192,11 @@ func RankOutliers(q OutliersQuery, nodes []string, e *sketch.Ensemble) (_ Outlie
 			continue
 		}
 
-		medians = append(medians, values.Median())
-		c := newOutlierCandidate(i, values, len(nodes))
-		c.measureOthers(e.Without(i), len(nodes))
+		median := values.Median()
+		medians = append(medians, median)
+
+		c := newOutlierCandidate(i, values, median, len(nodes))
+		fleet.measureOthers(&c)
 		candidates = append(candidates, c)
 	}
 	o.Ranked = len(candidates)

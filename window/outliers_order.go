@@ -38,9 +38,9 @@ type outlierCandidate struct {
 	gap float64 // set by sortByGap
 }
 
-func newOutlierCandidate(index int, values *sketch.Sketch, nodes int) outlierCandidate {
+func newOutlierCandidate(index int, values *sketch.Sketch, median sketch.Estimate, nodes int) outlierCandidate {
 	c := outlierCandidate{
-		index: index, count: values.Count(), median: values.Median().Value.Float64(), mean: values.Profile().Mean().Value.Float64(),
+		index: index, count: values.Count(), median: median.Value.Float64(), mean: estimateMean(values),
 		ownLow: math.Inf(-1), ownHigh: math.Inf(1), othersLow: math.Inf(-1), othersHigh: math.Inf(1),
 	}
 
@@ -54,14 +54,47 @@ func newOutlierCandidate(index int, values *sketch.Sketch, nodes int) outlierCan
 	return c
 }
 
-// measureOthers sets the range that the values of the other nodes give.
-func (c *outlierCandidate) measureOthers(others *sketch.Accumulator, nodes int) {
-	if c.count < 2 || others.Count() == 0 { // some node always has the largest single value
+// estimateMean returns the mean of a sketch that has values.
+func estimateMean(values *sketch.Sketch) float64 {
+	// A profile takes several times as long, which matters with a million nodes.
+	if exact, ok := values.Sum(); ok {
+		sum, _ := exact.Float64()
+		return sum / float64(values.Count())
+	}
+	return values.Profile().Mean().Value.Float64()
+}
+
+// fleetRanges finds the range in which chance may place the median of some values of the fleet.
+type fleetRanges struct {
+	ensemble *sketch.Ensemble
+	nodes    int
+	all      *sketch.Sketch
+
+	// usualByCount has a range that lies within that of every node with a count, whichever values are its own.
+	usualByCount map[uint64][2]float64
+}
+
+// measureOthers sets the range that the values of the other nodes give, unless the node's median is certainly in it.
+func (f *fleetRanges) measureOthers(c *outlierCandidate) {
+	if c.count < 2 || c.count == f.all.Count() { // some node always has the largest single value
 		return
 	}
 
 	// By Chernoff's bound, half of n values exceed the quantile 1/2 + m with a chance of at most (1 - 4m²)^(n/2).
-	margin := math.Sqrt(1-math.Pow(falseGapChance/float64(nodes), 2/float64(c.count))) / 2
+	margin := math.Sqrt(1-math.Pow(falseGapChance/float64(f.nodes), 2/float64(c.count))) / 2
+
+	// Leaving out a node is costly, and needless for most.
+	usual, ok := f.usualByCount[c.count]
+	if !ok {
+		upper := (0.5 + margin) * (1 - float64(c.count)/float64(f.all.Count()))
+		usual = [2]float64{f.all.Quantile(1 - upper).Value.Float64(), f.all.Quantile(upper).Value.Float64()}
+		f.usualByCount[c.count] = usual
+	}
+	if usual[0] <= c.median && c.median <= usual[1] {
+		return
+	}
+
+	others := f.ensemble.Without(c.index)
 	c.othersLow = others.Quantile(0.5 - margin).Value.Float64()
 	c.othersMedian = others.Median().Value.Float64()
 	c.othersHigh = others.Quantile(0.5 + margin).Value.Float64()
@@ -89,12 +122,15 @@ func sortByGap(candidates []outlierCandidate, nodes []string) {
 	}
 
 	slices.SortFunc(candidates, func(a, b outlierCandidate) int {
-		return cmp.Or(
+		// Medians tie if values repeat, or lie in one bucket of a histogram. Means rarely do.
+		order := cmp.Or(
 			cmp.Compare(math.Abs(b.gap), math.Abs(a.gap)),
-			// Medians tie if values repeat, or lie in one bucket of a histogram. Means rarely do.
 			cmp.Compare(math.Abs(b.mean-typicalMean), math.Abs(a.mean-typicalMean)),
-			strings.Compare(nodes[a.index], nodes[b.index]),
 		)
+		if order != 0 {
+			return order
+		}
+		return strings.Compare(nodes[a.index], nodes[b.index])
 	})
 }
 
