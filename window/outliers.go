@@ -120,7 +120,7 @@ type Outlier struct {
 	// the margin covers the difference or the node has one value. It has no certified interval. A member before
 	// 0.11.0 leaves it NaN.
 	//
-	// The typical node is the middle one of the ranked nodes, where a node with fewer than 20 values counts less.
+	// The typical node is the middle one of the ranked nodes, where idle nodes count less than the others.
 	// Nodes are listed by descending |Gap|, then by the distance of their mean from the typical mean, and then by name.
 	Gap float64
 }

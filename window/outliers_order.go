@@ -15,7 +15,7 @@ const (
 	falseGapChance = 0.1
 
 	// fullVoteValues is the number of values from which a node counts fully in choosing the typical one. With a smaller
-	// number, idle nodes may be typical. With a larger one, a single busy node may be.
+	// number, idle nodes may be typical. With a larger one, a few busy nodes may be.
 	fullVoteValues = 20
 )
 
@@ -115,8 +115,20 @@ func (c *outlierCandidate) gapFrom(typical float64) float64 {
 
 // sortByGap sets the gaps, and sorts the candidates in the order that Outlier.Gap describes.
 func sortByGap(candidates []outlierCandidate, nodes []string) {
-	typicalMedian := typicalValue(candidates, func(c *outlierCandidate) float64 { return c.median })
-	typicalMean := typicalValue(candidates, func(c *outlierCandidate) float64 { return c.mean })
+	if len(candidates) == 0 {
+		return
+	}
+
+	// One or two busy nodes must not outvote the rest, so none counts more than the third busiest.
+	counts := make([]uint64, len(candidates))
+	for i := range candidates {
+		counts[i] = min(candidates[i].count, fullVoteValues)
+	}
+	slices.Sort(counts)
+	maxWeight := counts[max(0, len(counts)-3)]
+
+	typicalMedian := typicalValue(candidates, maxWeight, func(c *outlierCandidate) float64 { return c.median })
+	typicalMean := typicalValue(candidates, maxWeight, func(c *outlierCandidate) float64 { return c.mean })
 	for i := range candidates {
 		candidates[i].gap = candidates[i].gapFrom(typicalMedian)
 	}
@@ -135,8 +147,8 @@ func sortByGap(candidates []outlierCandidate, nodes []string) {
 }
 
 // typicalValue returns the weighted median of a figure, or the lower of the middle two. So if half of the nodes are
-// slow, those are the outliers. It returns NaN if there are no candidates.
-func typicalValue(candidates []outlierCandidate, figure func(*outlierCandidate) float64) float64 {
+// slow, those are the outliers. A node's weight is its count, up to maxWeight.
+func typicalValue(candidates []outlierCandidate, maxWeight uint64, figure func(*outlierCandidate) float64) float64 {
 	type vote struct {
 		value  float64
 		weight uint64
@@ -145,17 +157,15 @@ func typicalValue(candidates []outlierCandidate, figure func(*outlierCandidate) 
 	votes := make([]vote, len(candidates))
 	var total uint64
 	for i := range candidates {
-		votes[i] = vote{figure(&candidates[i]), min(candidates[i].count, fullVoteValues)}
+		votes[i] = vote{figure(&candidates[i]), min(candidates[i].count, maxWeight)}
 		total += votes[i].weight
 	}
 	slices.SortFunc(votes, func(a, b vote) int { return cmp.Compare(a.value, b.value) })
 
 	var below uint64
-	for _, v := range votes {
+	middle := slices.IndexFunc(votes, func(v vote) bool {
 		below += v.weight
-		if 2*below >= total {
-			return v.value
-		}
-	}
-	return math.NaN()
+		return 2*below >= total
+	})
+	return votes[middle].value
 }

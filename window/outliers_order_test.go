@@ -91,6 +91,7 @@ func TestRankOutliers_OutliersComeFirst(t *testing.T) {
 		"half":              {{5, 1000, 20, false}, {5, 1000, 200, true}},
 		"two nodes":         {{1, 1000, 20, false}, {1, 1000, 200, true}},
 		"three nodes":       {{2, 1000, 20, false}, {1, 10, 200, true}},
+		"busy among idle":   {{5, 1, 20, false}, {2, 1000, 400, true}},
 		"two values":        {healthy, {1, 2, 2000, true}},
 		"one value each":    {{30, 1, 20, false}, {1, 1, 400, true}},
 	}
