@@ -40,7 +40,7 @@ type outlierCandidate struct {
 
 func newOutlierCandidate(index int, values *sketch.Sketch, median sketch.Estimate, nodes int) outlierCandidate {
 	c := outlierCandidate{
-		index: index, count: values.Count(), median: median.Value.Float64(), mean: estimateMean(values),
+		index: index, count: values.Count(), median: median.Value.Float64(), mean: values.RoughMean(),
 		ownLow: math.Inf(-1), ownHigh: math.Inf(1), othersLow: math.Inf(-1), othersHigh: math.Inf(1),
 	}
 
@@ -52,16 +52,6 @@ func newOutlierCandidate(index int, values *sketch.Sketch, median sketch.Estimat
 		c.ownHigh = values.Quantile(0.5 + margin).Value.Float64()
 	}
 	return c
-}
-
-// estimateMean returns the mean of a sketch that has values.
-func estimateMean(values *sketch.Sketch) float64 {
-	// A profile takes several times as long, which matters with a million nodes.
-	if exact, ok := values.Sum(); ok {
-		sum, _ := exact.Float64()
-		return sum / float64(values.Count())
-	}
-	return values.Profile().Mean().Value.Float64()
 }
 
 // fleetRanges finds the range in which chance may place the median of some values of the fleet.

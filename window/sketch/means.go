@@ -40,6 +40,29 @@ func (p *Profile) Sum() Measure { return p.sumDividedBy(1) }
 // a float64.
 func (p *Profile) Mean() Measure { return p.sumDividedBy(p.metadata.count) }
 
+// RoughMean estimates the mean to within the width of a bin, for ranking many sketches. It has no interval, and is several
+// times faster than Profile.Mean unless the sketch is layered. It is NaN if there are no values.
+func (s *Sketch) RoughMean() float64 {
+	switch {
+	case s.Count() == 0:
+		return math.NaN()
+	case s.layerSet != nil: // the senders' sums can be far more precise than their buckets
+		return s.Profile().Mean().Value.Float64()
+	case !s.hasFloats:
+		return Real{integer: s.sum}.Float64() / float64(s.count)
+	}
+
+	// Adding shares instead of counts cannot overflow.
+	share := 1 / float64(s.count)
+	magnitude := func(bins []bin) (sum float64) {
+		for _, b := range bins {
+			sum += float64(binLowerBoundFloat(b.index, s.binShift) * float64(float64(b.count)*share))
+		}
+		return sum
+	}
+	return magnitude(s.positive) - magnitude(s.negative)
+}
+
 func (p *Profile) sumDividedBy(n uint64) Measure {
 	if p.metadata.count == 0 {
 		return Measure{Empty: true}
