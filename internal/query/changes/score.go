@@ -52,9 +52,15 @@ func (t *track) score(s segment) float64 {
 		}
 
 		j := jump{before: min(width, s.from-1), after: min(width, s.to-s.from)}
-		usual := max(t.usualJump(j, s), usualErrors*j.standardError(noise))
-
 		height := min(s.size, s.kind.direction()*j.height(t, s.from))
+
+		// Searching the history is costly, and can only raise the usual jump.
+		usual := usualErrors * j.standardError(noise)
+		if !s.kind.isUnusual(height, t.caution*usual) {
+			continue
+		}
+
+		usual = max(usual, t.usualJump(j, s))
 		if s.kind.isUnusual(height, t.caution*usual) {
 			best = max(best, height/(usual+baseVariation))
 		}
