@@ -57,7 +57,7 @@ func TestMain(m *testing.M) {
 
 func mainWithoutProgress() { runProcess(0) }
 
-// mainOnTerminal prints what dmt would print on a terminal.
+// mainOnTerminal runs dmt as if its standard output were a terminal.
 func mainOnTerminal() {
 	os.Exit(run(context.Background(), os.Args[1:], cli.Streams{In: os.Stdin, Out: os.Stdout, Err: os.Stderr, OutTerminal: true}))
 }

@@ -108,18 +108,21 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 		return answer, 0, err
 	}
 
-	ranked := whole
-	if r.key != "count" {
-		ranked = plot.WithMean(whole)
-	}
-	answer, groups, withLabel, err := r.rank(source(ranked))
-	if len(ranked.Stats) > len(whole.Stats) && isTooMany(err) {
-		answer, groups, withLabel, err = r.rank(source(whole))
-	}
+	answer, groups, withLabel, err := r.rank(source(whole))
 
-	// The user has not asked for a mean that only breaks ties.
-	for i, result := range answer.Results {
-		answer.Results[i].Stats = result.Stats[:len(whole.Stats)]
+	// Means cost about half as much again as the query, so they are read only to break a tie.
+	withMean := plot.WithMean(whole)
+	if err == nil && r.key != "count" && len(withMean.Stats) > len(whole.Stats) && r.hasTie(answer.Results) {
+		again, groupsAgain, withLabelAgain, errAgain := r.rank(source(withMean))
+		if !isTooMany(errAgain) {
+			answer, groups, withLabel, err = again, groupsAgain, withLabelAgain, errAgain
+		}
+		for i, result := range answer.Results {
+			answer.Results[i].Stats = result.Stats[:len(whole.Stats)]
+		}
+	}
+	if r.top > 0 && len(answer.Results) > r.top {
+		answer.Results = answer.Results[:r.top]
 	}
 
 	// Even without data, only the second result describes a calendar step.
@@ -147,7 +150,7 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	return answer, groups, err
 }
 
-// rank reads the results of a query without steps. It returns the first groups in their order, the number of all
+// rank reads the results of a query without steps. It returns the groups that cut keeps, the number of all
 // groups, and for each label the first group with a value of it.
 func (r *Ranking) rank(parts iter.Seq2[window.Answer, error]) (answer window.Answer, groups int, withLabel map[string]window.Result, err error) {
 	var first []window.Result
@@ -169,6 +172,16 @@ func (r *Ranking) rank(parts iter.Seq2[window.Answer, error]) (answer window.Ans
 	})
 	answer.Results = r.cut(first)
 	return answer, groups, withLabel, err
+}
+
+// hasTie reports whether two of some sorted results are equal.
+func (r *Ranking) hasTie(sorted []window.Result) bool {
+	for i := 1; i < len(sorted); i++ {
+		if r.compare(sorted[i-1], sorted[i]) == 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // isTooMany reports whether a cluster or a backup has rejected a query for the size of its result.
@@ -233,11 +246,12 @@ func withoutSteps(source Source, q window.Query) (window.Query, error) {
 	return q, nil
 }
 
-// cut sorts the results, and drops those beyond --top. Equal ones keep their order.
+// cut sorts the results, and drops those beyond --top but one, which shows a tie for the last place. Equal ones keep
+// their order.
 func (r *Ranking) cut(results []window.Result) []window.Result {
 	slices.SortStableFunc(results, func(a, b window.Result) int { return r.compare(b, a) })
 	if r.top > 0 && len(results) > r.top {
-		return slices.Delete(results, r.top, len(results))
+		return slices.Delete(results, r.top+1, len(results))
 	}
 	return results
 }

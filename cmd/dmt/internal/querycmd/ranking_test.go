@@ -91,7 +91,7 @@ func TestRanking_BreaksTiesByTheMean(t *testing.T) {
 			}
 		}
 		answer, groups, err := r.Query(source, q)
-		if err != nil || groups != 3 || answer.Results[0].Node != want || len(answer.Results[0].Stats) != len(q.Stats) {
+		if err != nil || groups != 3 || len(answer.Results) != 1 || answer.Results[0].Node != want || len(answer.Results[0].Stats) != len(q.Stats) {
 			t.Errorf("Query with %s = %+v of %d, %v, want %s with %d statistics", flag, answer.Results, groups, err, want, len(q.Stats))
 		}
 	}
@@ -103,6 +103,7 @@ func TestRanking_BreaksTiesByTheMean(t *testing.T) {
 	f("--sort=p50", window.Query{}, &window.InputError{Reason: window.ReasonTooMany}, "a")
 	f("--sort=p50", window.Query{Vote: window.PerNode}, errors.New("votes allow no statistics"), "a")
 	f("--sort=count", window.Query{}, errors.New("counts need no mean"), "a")
+	f("--sort=p80", window.Query{}, errors.New("an order without ties needs no mean"), "slow")
 }
 
 func TestWithoutSteps_FindsTheWindowFromOneSeries(t *testing.T) {
