@@ -33,10 +33,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// pageFiles holds the templates and the script.
-//
-//go:embed pages
-var pageFiles embed.FS
+var (
+	//go:embed pages/*.html
+	pageFiles embed.FS
+
+	//go:embed pages/page.js
+	pageScript []byte
+
+	//go:embed pages/charts.js
+	chartsScript []byte
+)
 
 var pageTemplates = sync.OnceValue(func() *template.Template { return template.Must(template.ParseFS(pageFiles, "pages/*.html")) })
 
@@ -104,7 +110,7 @@ func (ui *UI) Routes() []route.Route {
 		view("/cluster", (*UI).clusterPage),
 		view("/plot.svg", (*UI).plotPage),
 		// the script is public because the login page loads it too
-		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage((*UI).loadJavaScriptFile)},
+		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage((*UI).scriptPage)},
 		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogin)},
 		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
 	}
@@ -154,9 +160,9 @@ func (ui *UI) forRequest(ctx context.Context, r *http.Request) (*UI, error) {
 	return &own, err
 }
 
-func (*UI) loadJavaScriptFile(context.Context, url.Values) (*renderedPage, error) {
-	body, err := pageFiles.ReadFile("pages/page.js")
-	return &renderedPage{http.StatusOK, "text/javascript; charset=utf-8", body}, err
+// scriptPage serves all scripts as one file.
+func (*UI) scriptPage(context.Context, url.Values) (*renderedPage, error) {
+	return &renderedPage{http.StatusOK, "text/javascript; charset=utf-8", slices.Concat(pageScript, chartsScript)}, nil
 }
 
 // renderedPage is a complete HTTP response, ready to be written.

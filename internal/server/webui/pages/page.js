@@ -1,6 +1,6 @@
 // The pages work without this script. It adds in-place refresh, navigation without a full
-// reload, search as you type, and tooltips and zooming on the charts. Every state that it
-// displays is a server-rendered page with its own URL.
+// reload, and search as you type. Every state that it displays is a server-rendered page with its
+// own URL. The server appends charts.js to it.
 'use strict';
 
 const requestTimeoutMs = 20_000; // longer than the server's timeout for a page
@@ -117,17 +117,6 @@ function updateNode(old, source) {
   updateChildren(old, source);
 }
 
-// prepareCharts makes the median chart focusable for keyboard use. It moves each step's native
-// tooltip into a data attribute, from which updateTooltip displays it.
-function prepareCharts(page) {
-  page.querySelector('#picture')?.setAttribute('tabindex', '0');
-  for (const step of page.querySelectorAll('.dmt-step')) {
-    step.dataset.text = step.textContent;
-    step.replaceChildren();
-  }
-  return page;
-}
-
 // The changes on the first page. Finding them can take seconds, so they have their own request and
 // their own timer, which no search or refresh affects.
 
@@ -225,160 +214,5 @@ main.addEventListener('input', (event) => {
 addEventListener('popstate', () => loadPage(location.href, 'back'));
 document.addEventListener('visibilitychange', () => document.hidden || main.dataset.refresh === '0' || loadPage(location.href, 'stay'));
 
-// The charts. Hovering highlights the same time span in all of them. A click marks a step, and a
-// horizontal drag zooms in, with a mouse or by touch. A vertical touch drag scrolls the page
-// instead, and the browser then cancels the pointer.
-
-const createOverlay = (kind) => {
-  const element = document.createElement('div');
-  element.className = kind;
-  element.hidden = true;
-  return document.body.appendChild(element);
-};
-const cursors = [createOverlay('cursor'), createOverlay('cursor')], tooltip = createOverlay('readout');
-tooltip.setAttribute('role', 'status');
-
-let hoveredSpan = null; // time span under the pointer: { from, to } in Unix seconds
-let tooltipArea = null; // plot area in which the tooltip is shown
-let pointerHeight = null; // height of the pointer in that area, from 0 at the bottom to 1 at the top
-let dragStart = null; // start of the current drag: { area, x, time }
-
-// plotAreas returns the plot area of each chart, starting with the median chart.
-const plotAreas = () => [...document.querySelectorAll('.dmt-area')];
-const areaOf = (event) => plotAreas().find((a) => a.closest('figure').contains(event.target));
-const spanOf = (element) => ({ from: Number(element.dataset.from), to: Number(element.dataset.to) });
-const stepsOf = (area) => [...area.parentNode.querySelectorAll('.dmt-step')];
-
-function timeAt(area, x) {
-  const box = area.getBoundingClientRect(), { from, to } = spanOf(area);
-  return from + Math.min(1, Math.max(0, (x - box.left) / box.width)) * (to - from);
-}
-
-function heightAt(area, y) {
-  const box = area.getBoundingClientRect();
-  return Math.min(1, Math.max(0, (box.bottom - y) / box.height));
-}
-
-const stepAt = (area, time) => stepsOf(area).find((s) => Number(s.dataset.from) <= time && time < Number(s.dataset.to));
-const formatLocalTime = (time) => new Date(time * 1000).toLocaleString('sv-SE', { timeZone: main.dataset.zone }); // the Swedish locale gives 2026-12-20 21:58:00
-const formatUrlTime = (time) => new Date(time * 1000).toISOString().slice(0, 19) + 'Z';
-
-// cellText describes the heat map cell under the pointer. The format of the data attributes is
-// documented at encodeRowsForScript and encodeCellsForScript in package plot.
-function cellText(area, step) {
-  if (!area.dataset.rows || pointerHeight === null) return '';
-  const rows = JSON.parse(area.dataset.rows), cells = step.dataset.cells.split(',');
-  let first = rows.findIndex(([top]) => top >= pointerHeight), last = first;
-  if (first < 0) return '';
-  while (cells[first] === '^') first--;
-  while (cells[last + 1] === '^') last++;
-  const from = rows[first][1], to = rows[last][2], count = cells[first] || '0';
-  const total = cells.reduce((sum, cell) => sum + (Number(cell.replace('~', '')) || 0), 0), n = Number(count.replace('~', ''));
-  const share = Number((100 * n / total).toPrecision(2));
-  return `\n${from === to ? from : `${from} to ${to}`}: ${count[0] === '~' ? 'about ' : ''}${n.toLocaleString('en')} (${share} %)`;
-}
-
-// updateTooltip highlights a time span and shows its tooltip. A null span hides both.
-function updateTooltip(span = hoveredSpan, area = tooltipArea) {
-  const shown = plotAreas();
-  hoveredSpan = span;
-  tooltipArea = shown.includes(area) ? area : shown[0];
-  tooltip.hidden = !hoveredSpan || !tooltipArea;
-  cursors.forEach((cursor, i) => {
-    cursor.hidden = tooltip.hidden || !shown[i];
-    if (!cursor.hidden) positionCursor(cursor, shown[i]);
-  });
-  if (tooltip.hidden) return;
-  const within = stepsOf(tooltipArea).filter((s) => Number(s.dataset.from) < hoveredSpan.to && hoveredSpan.from < Number(s.dataset.to));
-  if (hoveredSpan.from === hoveredSpan.to) tooltip.textContent = `${formatLocalTime(hoveredSpan.from)}\nno data`;
-  else if (within.length === 1) tooltip.textContent = within[0].dataset.text + cellText(tooltipArea, within[0]);
-  else tooltip.textContent = `${formatLocalTime(hoveredSpan.from)} to\n${formatLocalTime(hoveredSpan.to)}`;
-  const { left, right } = cursors[shown.indexOf(tooltipArea)].getBoundingClientRect();
-  const tooltipWidth = tooltip.offsetWidth, viewportWidth = document.documentElement.clientWidth;
-  const x = right + 12 + tooltipWidth < viewportWidth ? right + 12 : left - 12 - tooltipWidth;
-  const box = tooltipArea.getBoundingClientRect(), above = tooltipArea.dataset.rows && pointerHeight !== null ? (1 - pointerHeight) * (box.height - tooltip.offsetHeight) : 4;
-  Object.assign(tooltip.style, { left: `${Math.max(4, Math.min(x, viewportWidth - tooltipWidth - 4)) + scrollX}px`, top: `${box.top + above + scrollY}px` });
-}
-
-// positionCursor places a highlight over the hovered time span in a plot area.
-function positionCursor(cursor, area) {
-  const box = area.getBoundingClientRect(), all = spanOf(area);
-  const x = (time) => box.left + (Math.min(all.to, Math.max(all.from, time)) - all.from) / (all.to - all.from) * box.width;
-  const left = x(hoveredSpan.from), width = Math.max(1, x(hoveredSpan.to) - left);
-  Object.assign(cursor.style, { left: `${left + scrollX}px`, width: `${width}px`, top: `${box.top + scrollY}px`, height: `${box.height}px` });
-}
-
-function navigate(changes) {
-  const address = new URL(location.href);
-  for (const [name, value] of Object.entries(changes)) {
-    if (value) address.searchParams.set(name, value);
-    else address.searchParams.delete(name);
-  }
-  loadPage(address.href, 'push');
-}
-
-const zoomTo = ({ from, to }) => navigate({ from: formatUrlTime(Math.floor(from)), to: formatUrlTime(Math.ceil(to)), last: '', at: '' });
-const markSpan = ({ from, to }) => navigate({ at: `${formatUrlTime(from)}/${formatUrlTime(to)}` });
-
-addEventListener('pointerdown', (event) => {
-  const area = event.isPrimary && !event.button && areaOf(event);
-  dragStart = area ? { area, x: event.clientX, time: timeAt(area, event.clientX) } : null;
-  if (area) event.preventDefault(); // do not select text while dragging
-  else updateTooltip(null);
-});
-
-const isDrag = (event) => Math.abs(event.clientX - dragStart.x) > 5;
-
-addEventListener('pointermove', (event) => {
-  const area = dragStart?.area ?? areaOf(event);
-  if (area) {
-    pointerHeight = heightAt(area, event.clientY);
-    const time = timeAt(area, event.clientX), step = stepAt(area, time);
-    if (dragStart && isDrag(event)) updateTooltip({ from: Math.min(dragStart.time, time), to: Math.max(dragStart.time, time) }, area);
-    else updateTooltip(step ? spanOf(step) : { from: time, to: time }, area);
-  } else if (hoveredSpan && document.activeElement?.id !== 'picture') {
-    updateTooltip(null);
-  }
-});
-
-addEventListener('pointerup', (event) => {
-  if (!dragStart) return;
-  const { area, time } = dragStart, end = timeAt(area, event.clientX), step = stepAt(area, end), zoomed = isDrag(event);
-  dragStart = null;
-  if (zoomed) {
-    updateTooltip(null);
-    zoomTo({ from: Math.min(time, end), to: Math.max(time, end) });
-  } else if (step) {
-    pointerHeight = heightAt(area, event.clientY);
-    updateTooltip(spanOf(step), area);
-    markSpan(hoveredSpan);
-  }
-});
-
-addEventListener('pointercancel', () => {
-  dragStart = null;
-  updateTooltip(null);
-});
-
-main.addEventListener('keydown', (event) => {
-  const medians = plotAreas()[0];
-  if (event.target.id !== 'picture' || !medians) return;
-  const list = stepsOf(medians), by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
-  if (by && list.length) {
-    const at = hoveredSpan ? list.findIndex((s) => Number(s.dataset.to) > hoveredSpan.from) : -1;
-    const next = at < 0 ? (by > 0 ? 0 : list.length - 1) : Math.min(list.length - 1, Math.max(0, at + by));
-    updateTooltip(spanOf(list[next]), medians);
-  } else if (event.key === 'Enter' && hoveredSpan) {
-    markSpan(hoveredSpan);
-  } else if (event.key === 'Escape') {
-    updateTooltip(null);
-  } else {
-    return;
-  }
-  event.preventDefault();
-});
-addEventListener('resize', () => updateTooltip());
-
-prepareCharts(main);
 scheduleRefresh();
 if (changesPanel) startChanges();
