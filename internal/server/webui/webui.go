@@ -15,7 +15,6 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -24,8 +23,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
-	"github.com/distributed-median-tracker/dmt/internal/render/plot"
-	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -257,76 +254,4 @@ func (ui *UI) runQuery(ctx context.Context, q *dmtv1.QueryRequest) (window.Answe
 		return window.Answer{}, err
 	}
 	return ui.Reader.Query(ctx, parsed, now)
-}
-
-// plotPage serves the first chart of the metric page as an SVG file.
-func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, error) {
-	zone, err := api.LoadZone(form.Get("tz"))
-	if err != nil {
-		return nil, err
-	}
-	stale, err := ui.Reader.CatchUp(ctx, form.Get("read"), zone)
-	if err != nil {
-		return nil, err
-	}
-	if notice := stale.Notice(); notice != "" { // the data may be outdated, and an image has no place for that notice, so fail
-		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address to plot this data anyway`))
-	}
-
-	q := window.Query{Metric: window.Metric(form.Get("metric")), Nodes: queryFromForm(form).GetNodes(), Read: window.Stale}
-	g, err := ui.queryGraphs(ctx, form, false)
-	if err != nil {
-		return nil, hint.CatalogueOf(ui.Reader).ExtendError(ctx, q, err)
-	}
-
-	// An image has only its title for a warning.
-	nodes, err := ui.Reader.CheckNodes(ctx, q, false)
-	if err != nil {
-		return nil, err
-	}
-	if len(nodes.Warnings) > 0 {
-		g.series.Metric = "node read as a pattern: " + g.series.Metric
-	}
-	if g.cycleErr != nil {
-		g.series.Metric = "steps not fitted to the senders: " + g.series.Metric
-	}
-	if g.isWidened {
-		g.series.Metric = "widened to whole buckets: " + g.series.Metric
-	}
-	if g.expiredBefore != 0 {
-		g.series.Metric = "expired before " + formatPageTime(g.expiredBefore, zone) + ": " + g.series.Metric
-	}
-	if missing := ui.Reader.Notices().MissingClusters; len(missing) > 0 {
-		g.series.Metric = "partial, without " + strings.Join(missing, ", ") + ": " + g.series.Metric
-	}
-
-	lines, err := ui.queryChosenLines(ctx, form, g)
-	if err != nil {
-		return nil, err
-	}
-
-	o := plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"}
-	if lines != nil {
-		return &renderedPage{http.StatusOK, "image/svg+xml", lines.SVG(o)}, nil
-	}
-	return &renderedPage{http.StatusOK, "image/svg+xml", g.series.SVG(o)}, nil
-}
-
-// queryFromForm builds a page's query from its URL parameters. The query is a stale read, because
-// the page has already called CatchUp to bring this member up to date.
-func queryFromForm(form url.Values) *dmtv1.QueryRequest {
-	q := &dmtv1.QueryRequest{
-		Metric: form.Get("metric"), Last: form.Get("last"), From: form.Get("from"), To: form.Get("to"),
-		Step: form.Get("step"), Read: window.Stale.String(), Tz: form.Get("tz"),
-		Period: form.Get("period"), Hours: form["hours"], Except: form["except"],
-	}
-	if q.Last == allTime {
-		q.Last = ""
-	}
-	for _, node := range form["node"] {
-		if node != "" {
-			q.Nodes = append(q.Nodes, node)
-		}
-	}
-	return q
 }
