@@ -117,12 +117,12 @@ var readProbes = map[string][]readProbe{
 		{freshOrError, "/probe?record=n=sum+by+(node)+(increase(lat_count[10m]))&read=stale", "fresh-node"},
 	},
 
+	"/{$}":      {{freshOrNotice, "/", "fresh_metric"}},
 	"/metric":   {{freshOrNotice, "/metric?metric=lat{*}&last=10m&read=$READ", "fresh-node"}},
 	"/changes":  {{freshOrNotice, "/changes?names=fresh_metric&read=$READ", "in enough steps"}},
 	"/explain":  {{freshOrNotice, "/explain?metric=lat{*}&last=10m&quantile=0.5&read=$READ", `>\s*2\s*<`}},
 	"/plot.svg": {{freshOrError, "/plot.svg?metric=fresh_metric&last=10m&read=$READ", "<svg"}},
 
-	"/{$}":                                   {{localState, "/", "fresh_metric"}},
 	"/cluster":                               {{localState, "/cluster", ""}},
 	"/usage":                                 {{localState, "/usage", "fresh_metric"}},
 	"/metrics":                               {{localState, "/metrics", `\ndmt_raft_applied_index (\d+)`}},

@@ -169,7 +169,7 @@ func TestPage_WithoutALeader(t *testing.T) {
 			}
 		}
 		f("/metric?metric=rtt", http.StatusOK, notice, "1 value of 1 node", "Alarm: no_leader", "p99=off&amp;read=stale")
-		f("/", http.StatusOK, `>rtt</a></td><td class="n">7</td>`, "Alarm: no_leader")
+		f("/", http.StatusOK, notice, `>rtt</a></td><td class="n">7</td>`, "Alarm: no_leader")
 		f("/changes", http.StatusOK, notice, "No metric has values in enough steps")
 		f("/cluster", http.StatusOK, "3 members, no leader", "Alarm: no_leader", "not reachable")
 		f(panel, http.StatusServiceUnavailable, "the values of this time are unknown")
@@ -287,6 +287,15 @@ func TestPage_ThroughAGateway(t *testing.T) {
 			"dmt_cluster=&#34;c0&#34;,node=&#34;web-1&#34;: 10 ms", "dmt_cluster=&#34;c1&#34;,node=&#34;web-2&#34;: 30 ms")
 		wantPage(t, c, "/metric?metric=other_1&by=dmt_cluster", http.StatusOK, "dmt_cluster=&#34;c1&#34;: 1")
 		wantPage(t, c, "/cluster", http.StatusOK, "<td>c0/", "<td>c1/")
+
+		// The figures and the link of a row keep the clusters of the search.
+		addAt(t, a, `lat_ms{route="/b"}`, "web-1", at, 50)
+		addAt(t, b, `lat_ms{route="/b",zone="z"}`, "web-2", at, 70)
+		for _, condition := range []string{`dmt_cluster="c1",*`, `dmt_cluster!="c0"`} {
+			search := "/?sort=-median&q=" + url.QueryEscape("lat_ms{"+condition+"}")
+			wantPage(t, c, search, http.StatusOK, `/b&#34;}</a></td><td class="n">30 ms</td>`)
+			wantPage(t, c, linkAfter(t, c, search, `<td class="name">`), http.StatusOK, "1 value of 1 node", "between 30 ms and")
+		}
 	})
 }
 

@@ -67,6 +67,11 @@ type Search struct {
 	Grid   federation.Grid  // as in storage.Filter
 }
 
+// SelectsWholeName reports whether the search selects the label sets of a name by that name alone, and so all of them.
+func (s *Search) SelectsWholeName(name string) bool {
+	return s.Selector == nil && s.matchesLabels(window.Metric(name))
+}
+
 func (s *Search) matchesLabels(m window.Metric) bool {
 	if ok := s.Selector == nil || s.Selector.Match(m); !ok || len(s.Words) == 0 {
 		return ok

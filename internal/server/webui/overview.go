@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -38,12 +39,13 @@ type overviewView struct {
 	Name   string // metric name whose label sets the table lists; empty if the table lists metric names
 	// URL of the link back to the list of metric names, shown when the table lists label sets
 	AllNames      string
-	Problem       string // error message if the search is invalid
+	Problem       string // error shown instead of the table
 	Columns       []columnHeader
 	Metrics       []metricTableRow
 	Omitted       int    // number of matching rows that are not listed
 	CountsOmitted bool   // the rows have no counts, because there are too many label sets to add up
 	RemovalNote   string // names the metrics that are omitted during a delete or quarantine
+	StaleNotice   string // notice that the data may be stale
 
 	Total            int       // number of matching rows
 	Suggestion       *pageLink // the selector that a search without matches probably meant
@@ -65,25 +67,62 @@ type metricSummary struct {
 	query.MetricInfo
 	labelSetCount int
 	figures       *figures // nil until they are computed
+
+	isPartOfName bool                     // the row is a label set whose name may have others
+	storedLabels []string                 // the label names of all of those, once they are read
+	clusters     []labelConditionWithText // the search's conditions on the clusters of a gateway
 }
 
 func (row metricSummary) isWholeName() bool { return row.labelSetCount > 1 || row.Count == 0 }
 
 func (row metricSummary) hasFigures() bool { return row.figures != nil && row.figures.problem == "" }
 
-// selector returns the selector of the row's figures and link.
+// selector returns the selector of the row's figures and link. It selects exactly the values that the row counts.
 func (row metricSummary) selector() string {
 	if row.isWholeName() {
 		return row.Metric.Name() + "{*}"
 	}
-	return string(row.Metric.Short())
+
+	// The text of a label set also selects those with further resource labels. With a condition on clusters, it
+	// selects those with any further labels.
+	labels := row.Metric.Labels()
+	has := func(name string) bool {
+		return slices.ContainsFunc(labels, func(l window.Label) bool { return l.Name == name })
+	}
+	var absent []window.Label
+	for _, name := range row.storedLabels {
+		l := window.Label{Name: name}
+		isOpen := l.IsResource() || row.clusters != nil && name != api.ClusterLabel && !has(window.ResourcePrefix+name)
+		if isOpen && !has(name) {
+			absent = append(absent, l)
+		}
+	}
+
+	// The short name of a resource label also selects an ordinary label of that name.
+	isShadowed := slices.ContainsFunc(row.storedLabels, func(name string) bool { return has(window.ResourcePrefix + name) })
+
+	var exact string
+	if all := slices.Concat(labels, absent); row.clusters != nil {
+		exact = wildcardSelector(row.Metric.Name(), row.clusters, all...)
+	} else if absent != nil || isShadowed {
+		if m, err := window.ParseMetric(row.Metric.Name() + "{" + display.Labels(all) + "}"); err == nil {
+			exact = string(m)
+		}
+	}
+	return cmp.Or(exact, string(row.Metric.Short())) // exact is also empty if it would exceed a limit
 }
 
 // overviewPage lists the alarms and the metrics. It works without a leader, because operators need
 // it most then.
 func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage, error) {
+	stale, err := ui.Reader.CatchUp(ctx, "", time.UTC)
+	if code := connect.CodeOf(err); err != nil && (ui.IsGateway || code == connect.CodeUnauthenticated || code == connect.CodePermissionDenied) {
+		return nil, err
+	}
+
 	began := time.Now()
 	v := &overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), healthView: ui.newHealthView(ui.Status(ctx))}
+	v.StaleNotice = stale.Notice()
 	v.Search = form.Get("q")
 	v.Sort = form.Get("sort")
 	v.Name = form.Get("name")
@@ -94,6 +133,12 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	}
 	form.Del(figuresParam)
 	v.AllNames = "./?" + withParams(form, "name", "").Encode()
+
+	// The member's data may be wrong. Its alarms tell why, so the page must not fail.
+	if err != nil {
+		v.Problem = messageOf(ui.Errors.Map(err))
+		return renderTemplate("overview.html", v)
+	}
 
 	var omitted omittedNames
 	rows, total, err := ui.findMetrics(ctx, v.Search, v.Name, v.Sort, &omitted)
@@ -138,13 +183,19 @@ func (ui *UI) fillMetricTable(
 	listed := rows[:min(len(rows), maxPageMetrics)]
 
 	v.IsRankedByFigure = isFigureColumn(v.Sort)
+	measured := rows
+	if !v.IsRankedByFigure {
+		sort()
+		measured = listed
+	}
+
+	if err := ui.addStoredLabels(ctx, measured); err != nil {
+		return err
+	}
+	v.WithoutFigures, err = ui.addFigures(ctx, measured, figuresTime)
 	if v.IsRankedByFigure {
-		v.WithoutFigures, err = ui.addFigures(ctx, rows, figuresTime)
 		sort()
 		slices.SortStableFunc(rows, func(a, b metricSummary) int { return display.FalseFirst(b.hasFigures(), a.hasFigures()) })
-	} else {
-		sort()
-		v.WithoutFigures, err = ui.addFigures(ctx, listed, figuresTime)
 	}
 
 	for _, row := range listed {
@@ -152,6 +203,25 @@ func (ui *UI) fillMetricTable(
 		v.CountsOmitted = v.CountsOmitted || row.Count == 0
 	}
 	return err
+}
+
+// addStoredLabels sets storedLabels in the rows that are part of a name.
+func (ui *UI) addStoredLabels(ctx context.Context, rows []metricSummary) error {
+	parts := make(map[string][]*metricSummary)
+	for i, row := range rows {
+		if row.isPartOfName {
+			parts[row.Metric.Name()] = append(parts[row.Metric.Name()], &rows[i])
+		}
+	}
+
+	names := slices.Collect(maps.Keys(parts))
+	return query.ReadEach(ctx, ui.Reader, len(names), func(ctx context.Context, i int) error {
+		stored, err := ui.Reader.LabelNames(ctx, storage.Filter{Names: []string{names[i]}})
+		for _, row := range parts[names[i]] {
+			row.storedLabels = stored
+		}
+		return err
+	})
 }
 
 // parseSearch parses a search within the label sets of a name, or within all metrics. Text that
@@ -165,38 +235,66 @@ func parseSearch(text, name string) (query.Search, error) {
 }
 
 // findMetrics returns the rows that match a search, and their total number, which may exceed the
-// number returned. There is one row per metric name. If name is set or the search is a selector,
-// there is one row per label set instead.
+// number returned. A name that contains all words of the search has one row. Of any other name, and
+// if name is set, each matching label set has a row.
 func (ui *UI) findMetrics(ctx context.Context, text, name, order string, omitted *omittedNames) (rows []metricSummary, total int, err error) {
 	search, err := parseSearch(text, name)
 	if err != nil {
 		return nil, 0, err
 	}
-	byName := name == "" && search.Selector == nil
+	isWhole := func(found string) bool { return name == "" && search.SelectsWholeName(found) }
+
 	limit := maxPageMetrics
-	if order != "" && (!byName || !isFigureColumn(order)) {
+	if order != "" && !isFigureColumn(order) {
 		limit = 0
 	}
 	list, sets, err := ui.searchMetrics(ctx, search, limit, omitted)
-	for _, n := range sets {
-		total += n
-	}
-	if err == nil && byName && len(list) < total && total <= maxSummedMetrics {
-		list, sets, err = ui.searchMetrics(ctx, search, 0, omitted)
-		total = len(list)
-	}
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, 0, err
-	case byName && len(list) < total:
-		return sumCountsByMetricName(nil, sets), len(sets), nil
-	case byName:
-		return sumCountsByMetricName(list, sets), len(sets), nil
 	}
+
+	// Both the sums of names and an order of label sets need the complete list.
+	var ofWholeNames, ofParts int
+	for found, n := range sets {
+		if isWhole(found) {
+			ofWholeNames += n
+		} else {
+			ofParts += n
+		}
+	}
+	matches := ofWholeNames + ofParts
+	isComplete := len(list) >= matches
+	if !isComplete && (ofWholeNames > 0 && matches <= maxSummedMetrics || ofParts > 0 && order != "") {
+		if list, sets, err = ui.searchMetrics(ctx, search, 0, omitted); err != nil {
+			return nil, 0, err
+		}
+		isComplete = true
+	}
+
+	// A gateway lists a label set once for all selected clusters.
+	var clusters []labelConditionWithText
+	if ui.IsGateway && search.Selector != nil {
+		for _, c := range conditionsOf(*search.Selector) {
+			if c.Label() == api.ClusterLabel {
+				clusters = append(clusters, c)
+			}
+		}
+	}
+
+	var summed []query.MetricInfo
 	for _, m := range list {
-		rows = append(rows, metricSummary{MetricInfo: m, labelSetCount: 1})
+		if !isWhole(m.Metric.Name()) {
+			rows = append(rows, metricSummary{MetricInfo: m, labelSetCount: 1, isPartOfName: true, clusters: clusters})
+		} else if isComplete {
+			summed = append(summed, m)
+		}
 	}
-	return rows, total, nil
+	if isComplete {
+		ofParts = len(rows)
+	}
+
+	maps.DeleteFunc(sets, func(found string, _ int) bool { return !isWhole(found) })
+	return append(sumCountsByMetricName(summed, sets), rows...), len(sets) + ofParts, nil
 }
 
 // searchMetrics is Source.SearchMetrics without the names that it would have to wait for.
@@ -257,7 +355,10 @@ func newMetricTableRow(row metricSummary, form url.Values) metricTableRow {
 }
 
 var metricColumns = slices.Concat([]columnSpec[metricSummary]{
-	{"", "Metric", false, func(a, b metricSummary) int { return strings.Compare(string(a.Metric), string(b.Metric)) }},
+	{"", "Metric", false, func(a, b metricSummary) int {
+		// Many label sets that match a search must not push a matching name off the page.
+		return cmp.Or(display.FalseFirst(a.isPartOfName, b.isPartOfName), strings.Compare(string(a.Metric), string(b.Metric)))
+	}},
 }, figureColumns, []columnSpec[metricSummary]{
 	{title: "Trend"},
 	{"sets", "Label sets", true, func(a, b metricSummary) int { return cmp.Compare(b.labelSetCount, a.labelSetCount) }},

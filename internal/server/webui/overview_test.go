@@ -2,7 +2,10 @@ package webui
 
 import (
 	"context"
+	"fmt"
+	"html"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -32,7 +35,9 @@ func TestOverview_ListsNames(t *testing.T) {
 		}
 		f("/", "age{of=x} 1 1; lat 3 4", "./metric?metric=lat%7B%2A%7D")
 		f("/?sort=sets", "lat 3 4; age{of=x} 1 1", "./?name=lat&amp;sort=sets")
-		f("/?q=/a", "lat 2 3", "./?name=lat&amp;q=%2Fa")
+		f("/?q=/a", "lat{route=/a} 1 2; lat{route=/ab} 1 1", "./metric?metric=lat%7Broute%3D%22%2Fa%22%7D")
+		f("/?q=l+/c", "lat{route=/c} 1 1", "./metric?metric=lat%7Broute%3D%22%2Fc%22%7D")
+		f("/?q=LAT", "lat 3 4", "./?name=lat&amp;q=LAT")
 		f("/?q=/a&name=lat&sort=-values", "lat{route=/ab} 1 1; lat{route=/a} 1 2", "./?q=%2Fa&amp;sort=-values")
 		f(`/?q=lat{route!="/a"}`, "lat{route=/ab} 1 1; lat{route=/c} 1 1", "./metric?metric=lat%7Broute%3D%22%2Fc%22%7D")
 	})
@@ -54,6 +59,42 @@ func (r manyLabelSetsReader) SearchMetrics(_ context.Context, _ query.Search, li
 		list[i] = query.MetricInfo{MetricInfo: storage.MetricInfo{Metric: `lat{a="b"}`, Count: 1}}
 	}
 	return list, map[string]int{"lat": r.sets}, nil
+}
+
+func TestOverview_ListsMatchingNamesBeforeLabelSets(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		for i := range maxPageMetrics + 1 {
+			nodetest.Add(t, node, fmt.Sprintf(`api_ms{route="/pay/%03d"}`, i), "n", int64(i))
+		}
+		nodetest.Add(t, node, `payment_ms{by="card"}`, "n", 10)
+		nodetest.Add(t, node, `payment_ms{by="cash"}`, "n", 30)
+
+		wantPage(t, get, "/?q=pay", `>payment_ms</a></td><td class="n">20 ms<`, `"/pay/007"}</a></td><td class="n">7 ms<`, ">2 more;")
+		wantPage(t, get, "/?q=pay&sort=median", `"/pay/200"}</a></td><td class="n">200 ms<`, ">2 more;")
+	})
+}
+
+// The figures and the link of a label set's row leave out the label sets that differ only in resource labels.
+func TestOverview_RowSelectsOnlyItsLabelSet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		metrics := []string{`lat`, `lat{job="a"}`, `lat{__res_job="a"}`, `lat{__res_job="a",__res_zone="z"}`}
+		for i, m := range metrics {
+			nodetest.Add(t, node, m, "n", int64(1)<<i)
+		}
+
+		_, body := get("/?name=lat")
+		rows := regexp.MustCompile(`class="name"><a href="\.([^"]*)">[^<]*</a></td><td class="n">([^<]*)`).FindAllStringSubmatch(body, -1)
+		var medians []string
+		for _, row := range rows {
+			medians = append(medians, row[2])
+			wantPage(t, get, html.UnescapeString(row[1]), "1 value of 1 node", "between "+row[2]+" and")
+		}
+		if slices.Sort(medians); !slices.Equal(medians, []string{"1", "2", "4", "8"}) {
+			t.Errorf("medians of %q = %q, want 1, 2, 4 and 8", metrics, medians)
+		}
+	})
 }
 
 func TestFindMetrics_SumsAllLabelSetsOrNone(t *testing.T) {
