@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"html/template"
 	"net/url"
+	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
@@ -82,7 +82,7 @@ func offerExplanation(form url.Values, span, marked window.Span) *pageLink {
 	if span.From == window.MinTime {
 		return nil
 	}
-	link := explainLink(withoutWindow(form), "at", "", "from", formatURLTime(span.From), "to", formatURLTime(span.To))
+	link := explainLink(withoutWindow(form), markParam, "", "from", formatURLTime(span.From), "to", formatURLTime(span.To))
 	return &pageLink{Text: text, Link: link}
 }
 
@@ -93,13 +93,33 @@ func (ui *UI) explainPage(ctx context.Context, form url.Values) (*renderedPage, 
 	if form.Get("quantile") == "" {
 		form.Set("quantile", map[bool]string{false: "0.5", true: "0.99"}[form.Get("p99") != ""])
 	}
-	x := &explanationView{ChartsLink: metricLink(withoutBase(form), "quantile", "")}
+	form.Del(markParam) // the link to this page has made a mark its window
+
+	v := &metricView{layoutView: ui.newLayout(""), TZ: form.Get("tz"), Explanation: new(explanationView)}
+	v.Refresh = 0 // reading both windows by series is too expensive to repeat
+	err := ui.fillExplanation(ctx, v, form)
+
+	dropRejected(form, err)
+	v.Title = "Changes of " + selectionTitle(pageTitleOf(form.Get("metric")), form)
+	if describeNodes(form) != "" {
+		v.AllNodes = explainLink(form, "node", "")
+	}
+	v.Explanation.setChoices(form)
+	return ui.renderMetricView(ctx, "explain", v, form, err)
+}
+
+// setChoices sets the links to the charts, and to other bases and quantiles.
+func (x *explanationView) setChoices(form url.Values) {
+	x.ChartsLink = metricLink(withoutBase(form), "quantile", "")
 
 	hasOwnBase := form.Get("base_from") != "" || form.Get("base_to") != ""
 	if hasOwnBase {
 		x.Bases = append(x.Bases, pageLink{"the time before the change", explainLink(form), true})
 	}
 	bases := [][2]string{{"", "the preceding span"}, {"1h", "an hour earlier"}, {"1d", "a day earlier"}, {"7d", "a week earlier"}}
+	if typed := form.Get("base_offset"); !slices.ContainsFunc(bases, func(base [2]string) bool { return base[0] == typed }) {
+		bases = append(bases, [2]string{typed, typed + " earlier"})
+	}
 	for _, base := range bases {
 		link := explainLink(withoutBase(form), "base_offset", base[0])
 		x.Bases = append(x.Bases, pageLink{base[1], link, !hasOwnBase && base[0] == form.Get("base_offset")})
@@ -109,9 +129,6 @@ func (ui *UI) explainPage(ctx context.Context, form url.Values) (*renderedPage, 
 		link := explainLink(form, "quantile", fmt.Sprint(q))
 		x.Quantiles = append(x.Quantiles, pageLink{display.QuantileName(q), link, fmt.Sprint(q) == form.Get("quantile")})
 	}
-	v := &metricView{layoutView: ui.newLayout("Changes of " + pageTitleOf(form.Get("metric"))), TZ: form.Get("tz"), Explanation: x}
-	v.Nodes, v.Refresh = strings.Join(form["node"], ", "), 0 // reading both windows by series is too expensive to repeat
-	return ui.renderMetricView(ctx, "explain", v, form, ui.fillExplanation(ctx, v, form))
 }
 
 // parseExplainQuery builds the query of the page from its URL parameters.
@@ -146,6 +163,7 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	if err := ui.catchUp(ctx, v, form); err != nil {
 		return err
 	}
+	ui.splitNodeLists(ctx, form)
 	q, err := ui.parseExplainQuery(form)
 	if err != nil {
 		return err
@@ -153,6 +171,15 @@ func (ui *UI) fillExplanation(ctx context.Context, v *metricView, form url.Value
 	if v.Name = q.Metric.Name(); string(q.Metric) != v.Name+"{*}" {
 		v.AllLabelSets = &pageLink{Text: v.Name + "{*}", Link: explainLink(form, "metric", v.Name+"{*}")}
 	}
+
+	// A span with only an end begins with the first value, as on a graph. The query rejects such a window unless the
+	// base has times of its own.
+	for _, span := range []*window.Span{&q.Span, &q.BaseSpan} {
+		if span.From == window.MinTime && !q.BaseSpan.IsAll() {
+			span.From = min(ui.firstValueTime(ctx, q.Metric), span.To-1)
+		}
+	}
+
 	e, err := query.Explain(ctx, ui.Reader, q, ui.Reader.Now())
 	if err != nil {
 		return err
@@ -305,5 +332,5 @@ func causeLink(form url.Values, e window.Explanation, c window.Cause, now int64)
 		form.Set("p99", "on")
 	}
 	from, to := max(span.From-span.Seconds(), window.MinTime), max(span.To, min(span.To+span.Seconds(), now))
-	return metricLink(form, "from", formatURLTime(from), "to", formatURLTime(to), "at", formatURLTime(span.From)+"/"+formatURLTime(span.To))
+	return metricLink(form, "from", formatURLTime(from), "to", formatURLTime(to), markParam, formatURLTime(span.From)+"/"+formatURLTime(span.To))
 }

@@ -2,7 +2,6 @@ package webui
 
 import (
 	"context"
-	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -137,11 +136,11 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 				others = append(others, c)
 			}
 		}
-		values, err := ui.Reader.LabelValues(ctx, storageFilter(sel.Name(), others, span), label)
+		values, err := ui.listLabelValues(ctx, storageFilter(sel.Name(), others, span), label)
 		if err != nil {
 			return nil, nil
 		}
-		if ui.isConstantLabel(ctx, storageFilter(sel.Name(), conditions, span), label, own, values) {
+		if isConstantLabel(own, values) {
 			constant = append(constant, label)
 			if len(own) == 0 {
 				continue
@@ -161,24 +160,31 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 	return menus, constant
 }
 
-// isConstantLabel reports whether all metrics of a filter have the same value of a label. own are the filter's
-// conditions on that label, and values are those that the label has without them. An error gives false.
-func (ui *UI) isConstantLabel(ctx context.Context, f storage.Filter, label string, own []labelConditionWithText, values []string) bool {
-	isSelected := func(value string) bool {
-		return !slices.ContainsFunc(own, func(c labelConditionWithText) bool { return !c.Match(value) })
-	}
-	first := slices.IndexFunc(values, isSelected)
-	if first < 0 || slices.ContainsFunc(values[first+1:], isSelected) {
-		return false
-	}
-	if !isSelected("") {
-		return true
+// listLabelValues returns the sorted values of a label in the metrics of a filter. They include "" if only some of
+// those metrics lack the label, as is usual for one such as error_type.
+func (ui *UI) listLabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error) {
+	values, err := ui.Reader.LabelValues(ctx, f, label)
+	if err != nil || len(values) == 0 || ui.IsGateway && label == api.ClusterLabel {
+		return values, err
 	}
 
-	// A label such as error_type has one value, and still divides the metrics, because most lack it.
 	f.Labels = append(f.Labels, match.In(label, ""))
 	lacking, err := ui.Reader.Names(ctx, f)
-	return err == nil && len(lacking) == 0
+	if len(lacking) > 0 {
+		values = slices.Insert(values, 0, "")
+	}
+	return values, err
+}
+
+// isConstantLabel reports whether the conditions on a label select exactly one of its values.
+func isConstantLabel(conditions []labelConditionWithText, values []string) bool {
+	isSelected := func(value string) bool { return matchesAll(conditions, value) }
+	first := slices.IndexFunc(values, isSelected)
+	return first >= 0 && !slices.ContainsFunc(values[first+1:], isSelected)
+}
+
+func matchesAll(conditions []labelConditionWithText, value string) bool {
+	return !slices.ContainsFunc(conditions, func(c labelConditionWithText) bool { return !c.Match(value) })
 }
 
 // setLabelValueLinks fills a menu with one link per label value. The page's selector is passed in
@@ -193,12 +199,7 @@ func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, ot
 		menu.Clear = metricLink(form, "metric", wildcardSelector(name, others))
 	}
 	if menu.Total = len(values); menu.Total > maxFilterValues || menu.Find != "" {
-		hidden := withParams(form, searchLabelParam, menu.Label)
-		for _, param := range slices.Sorted(maps.Keys(hidden)) {
-			for _, value := range hidden[param] {
-				menu.Search = append(menu.Search, formField{param, value})
-			}
-		}
+		menu.Search = hiddenFields(withParams(form, searchLabelParam, menu.Label))
 	}
 	find, size := strings.ToLower(menu.Find), 0
 	for _, value := range values {
@@ -208,7 +209,7 @@ func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, ot
 		if len(menu.Values) == maxFilterValues || size > maxMenuBytes {
 			menu.Omitted++
 		} else if selector := wildcardSelector(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
-			chosen := len(own) > 0 && !slices.ContainsFunc(own, func(c labelConditionWithText) bool { return !c.Match(value) })
+			chosen := len(own) > 0 && matchesAll(own, value)
 			link := metricLink(form, "metric", selector)
 			menu.Values, size = append(menu.Values, pageLink{value, link, chosen}), size+len(link)
 		}

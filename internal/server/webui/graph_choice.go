@@ -121,7 +121,7 @@ type legendItem struct {
 	Symbol template.HTML
 }
 
-func newLinesView(chart *plot.Lines, s statistic, groups *groupsView) *linesView {
+func newLinesView(chart *plot.Lines, s statistic, groups *groupsView, m mark) *linesView {
 	subject := "The " + s.String()
 	if s.isRate {
 		subject = "Values per second"
@@ -138,6 +138,9 @@ func newLinesView(chart *plot.Lines, s statistic, groups *groupsView) *linesView
 			subject += fmt.Sprintf(" of the %d highest of %d groups", len(v.Legend), groups.Total)
 		} else {
 			subject += " of each group"
+		}
+		if m.hasValues { // the groups come from the table
+			subject += " in the marked span"
 		}
 	}
 
@@ -227,7 +230,7 @@ func (ui *UI) queryPoints(
 }
 
 // queryChosenLines returns the chart of lines for an SVG file, or nil if the file shows the median chart.
-func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGraphs) (*plot.Lines, error) {
+func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGraphs, m mark) (*plot.Lines, error) {
 	if form.Get(graphParam) == "" && g.units == nil {
 		return nil, nil // even with groups, so that existing links keep their picture
 	}
@@ -236,9 +239,7 @@ func (ui *UI) queryChosenLines(ctx context.Context, form url.Values, g metricGra
 		return nil, err
 	}
 
-	q := queryFromForm(form)
-	q.Step = ""
-	groups, err := ui.queryGroups(ctx, form, q, s, g)
+	groups, err := ui.queryGroups(ctx, form, m.tableQuery(form), s, g)
 	if err != nil {
 		return nil, err
 	}

@@ -114,11 +114,8 @@ func (ui *UI) parseGraphQuery(ctx context.Context, form url.Values, now time.Tim
 	if err != nil {
 		return q, err
 	}
-	if q.OmitsTime() || q.CalendarStep != 0 {
-		return q, &window.InputError{
-			Field: api.CalendarField(api.QueryToProto(q)), Reason: window.ReasonConflict,
-			Message: `a graph has equal steps without gaps; use "dmt query" or the HTTP API for this window`,
-		}
+	if err := checkEqualSteps(q); err != nil {
+		return q, err
 	}
 	if q.Span.From != window.MinTime || q.Span.IsAll() {
 		return q, nil
@@ -128,6 +125,17 @@ func (ui *UI) parseGraphQuery(ctx context.Context, form url.Values, now time.Tim
 		q.Span.From = first
 	}
 	return q, nil
+}
+
+// checkEqualSteps returns an *InputError if a graph cannot show the time that q selects.
+func checkEqualSteps(q window.Query) error {
+	if !q.OmitsTime() && q.CalendarStep == 0 {
+		return nil
+	}
+	return &window.InputError{
+		Field: api.CalendarField(api.QueryToProto(q)), Reason: window.ReasonConflict,
+		Message: `a graph has equal steps without gaps; use "dmt query" or the HTTP API for this window`,
+	}
 }
 
 // listVariants returns the stored metrics of a selector that names a single metric. They differ in their resource

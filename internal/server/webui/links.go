@@ -3,6 +3,7 @@ package webui
 import (
 	"context"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,7 +39,7 @@ const defaultWindow = "1h"
 func withParams(form url.Values, changes ...string) url.Values {
 	other := make(url.Values, len(form))
 	for name, values := range form {
-		if len(values) > 0 && values[0] != "" {
+		if slices.ContainsFunc(values, func(value string) bool { return value != "" }) {
 			other[name] = values
 		}
 	}
@@ -65,7 +66,7 @@ func withoutWindow(form url.Values) url.Values {
 // windowLinks returns the links to the preset windows and periods.
 func windowLinks(form url.Values) []pageLink {
 	var links []pageLink
-	others := withParams(withoutWindow(form), "at", "")
+	others := withParams(withoutWindow(form), markParam, "")
 	for _, w := range presetWindows {
 		links = append(links, pageLink{w.text, metricLink(others, "last", w.last), w.last == form.Get("last")})
 	}
@@ -86,8 +87,8 @@ func describeWindow(links []pageLink, given string) string {
 }
 
 // panAndZoomLinks returns the links Earlier, Later, Zoom in and Zoom out for a window. If the user
-// has marked a part of the window, Zoom in centres on that part. No link leads to a window that
-// ends in the future.
+// has marked a part of the window, Zoom in centres on that part, and only the zooms keep the mark.
+// No link leads to a window that ends in the future.
 func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pageLink {
 	length := span.Seconds()
 	middle := span.From + length/2
@@ -95,7 +96,7 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 		middle = marked.From + marked.Seconds()/2
 	}
 	var links []pageLink
-	add := func(text string, from, to int64) {
+	add := func(text string, form url.Values, from, to int64) {
 		if late := to - now; late > 0 {
 			from, to = from-late, now
 		}
@@ -104,10 +105,11 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 		}
 	}
 	pan := func(text string, from, to, neighbour int64) {
+		unmarked := withParams(form, markParam, "")
 		if period := periodAt(form, neighbour); period != "" {
-			links = append(links, pageLink{Text: text, Link: metricLink(form, "period", period, "at", "")})
+			links = append(links, pageLink{Text: text, Link: metricLink(unmarked, "period", period)})
 		} else {
-			add(text, from, to)
+			add(text, unmarked, from, to)
 		}
 	}
 
@@ -115,8 +117,8 @@ func panAndZoomLinks(form url.Values, span, marked window.Span, now int64) []pag
 	if span.To < now {
 		pan("Later", span.To, span.To+length, span.To)
 	}
-	add("Zoom in", middle-length/4, middle+length/4)
-	add("Zoom out", span.From-length/2, span.To+length/2)
+	add("Zoom in", form, middle-length/4, middle+length/4)
+	add("Zoom out", form, span.From-length/2, span.To+length/2)
 	return links
 }
 
@@ -145,32 +147,12 @@ func reformatTimeInZone(text string, now time.Time, zone *time.Location) string 
 	return t.In(zone).Format("2006-01-02 15:04:05Z07:00")
 }
 
-// parseMarkedSpan parses the URL parameter "at", of the form FROM/TO, which restricts the tables to a
-// part of the window. It returns an empty span if the parameter is absent.
-func parseMarkedSpan(form url.Values, now time.Time) (window.Span, error) {
-	text := form.Get("at")
-	if text == "" {
-		return window.Span{}, nil
-	}
-
-	// Unlike an exception, this span may lack an end. The query reports its errors.
-	from, to, _ := strings.Cut(text, "/")
-	if written, err := api.ReadSpan(text, now, time.UTC); err == nil && strings.Contains(text, "/") {
-		from, to = formatURLTime(written.Span.From), formatURLTime(written.Span.To)
-	}
-	marked := url.Values{"metric": form["metric"], "from": {from}, "to": {to}}
-	q, err := api.QueryFromProto(queryFromForm(marked), now)
-	if err != nil {
-		return window.Span{}, err
-	}
-	return q.Span.At(now)
-}
-
 // dataOutsideWindowView is the template data that links to the metric's data when the selected
 // window is empty.
 type dataOutsideWindowView struct {
-	From, To string
-	Links    []pageLink
+	From, To       string
+	IsOfOtherNodes bool // the selected nodes have no data, so the links lead to all nodes
+	Links          []pageLink
 }
 
 // findDataOutsideWindow looks for data of the metric at any time, first for the selected nodes and
@@ -178,7 +160,8 @@ type dataOutsideWindowView struct {
 func (ui *UI) findDataOutsideWindow(ctx context.Context, form url.Values, zone *time.Location) *dataOutsideWindowView {
 	allTimeForm := url.Values{"metric": form["metric"], "node": form["node"]}
 	res, err := ui.runQuery(ctx, queryFromForm(allTimeForm))
-	if err != nil || len(res.Results) == 0 {
+	isOfOtherNodes := err != nil || len(res.Results) == 0
+	if isOfOtherNodes {
 		if form.Get("node") == "" {
 			return nil
 		}
@@ -186,12 +169,12 @@ func (ui *UI) findDataOutsideWindow(ctx context.Context, form url.Values, zone *
 		if res, err = ui.runQuery(ctx, queryFromForm(allTimeForm)); err != nil || len(res.Results) == 0 {
 			return nil
 		}
-		form = url.Values{"metric": form["metric"], "tz": form["tz"]}
+		form = withParams(form, "node", "")
 	}
 	span := res.Span
 	from := max(span.From, span.To-int64(time.Hour/time.Second))
-	return &dataOutsideWindowView{formatPageTime(span.From, zone), formatPageTime(span.To, zone), []pageLink{
-		{Text: "Show the latest data", Link: metricLink(withoutWindow(form), "at", "", "from", formatURLTime(from), "to", formatURLTime(span.To))},
-		{Text: "Show all data", Link: metricLink(withoutWindow(form), "last", allTime, "at", "")},
+	return &dataOutsideWindowView{formatPageTime(span.From, zone), formatPageTime(span.To, zone), isOfOtherNodes, []pageLink{
+		{Text: "Show the latest data", Link: metricLink(withoutWindow(form), markParam, "", "from", formatURLTime(from), "to", formatURLTime(span.To))},
+		{Text: "Show all data", Link: metricLink(withoutWindow(form), "last", allTime, markParam, "")},
 	}}
 }

@@ -27,13 +27,16 @@ import (
 type metricView struct {
 	layoutView
 	Alarms              []string // names of the active alarms; the overview page shows their details
-	Metric, Nodes, TZ   string
-	Last, Begin, End    string    // the window parameters from the URL, with times in the page's zone
-	AllLabelSets        *pageLink // link that widens the selector to all metrics of its name
+	Metric, TZ          string
+	Nodes               string      // describes the selected nodes; empty for all
+	NodeFields          []string    // one for each selected name or pattern, and at least one
+	AllNodes            string      // URL of the page for all nodes; empty if it has them
+	Hidden              []formField // the parameters that have no visible field
+	Begin, End          string      // the window parameters from the URL, with times in the page's zone
+	AllLabelSets        *pageLink   // link that widens the selector to all metrics of its name
 	P99                 string
 	Tail                pageLink // link that shows or hides the p99 line in the chart
 	zone                *time.Location
-	Period              string // the URL parameter of that name
 	Windows, PanAndZoom []pageLink
 	Window              string // describes the chosen window
 	Filters             []filterView
@@ -45,7 +48,6 @@ type metricView struct {
 	Expiry      []string // the sentence on expired values, if any
 	Warnings    []string // of the results; see ConcernsSenders
 	StaleNotice string   // notice that the data may be stale
-	Partial     string   // the URL parameter of that name
 	PartialLink string   // the page without the unavailable clusters; empty unless these are the Problem
 	// Units lists the units of the values if they differ. The page then has only groups, each of one unit.
 	Units     string
@@ -56,18 +58,19 @@ type metricView struct {
 
 	Suggestion *pageLink // the selector that the user probably meant; set only with a Problem
 
-	Graph, GroupSort string // the URL parameters graphParam and groupSortParam
-	statistic        statistic
-	Statistics       []pageLink
-	Lines            *linesView // nil if Picture is the median chart
-	CycleProblem     string     // why the steps are not fitted to the senders
+	Graph        string // the URL parameter graphParam
+	statistic    statistic
+	Statistics   []pageLink
+	Lines        *linesView // nil if Picture is the median chart
+	CycleProblem string     // why the steps are not fitted to the senders
 
 	Count, NodeCount, From, To, Min, Max string
 	// Bounds is true if the exact minimum or maximum is unknown. The fields Min and Max then show
 	// bounds instead.
 	Bounds               bool
 	Wide                 string    // explanation of wide certified intervals; empty if all intervals are narrow
-	Marked               *pageLink // link that deselects the time range marked in the chart; nil if no range is marked
+	Marked               *markView // nil unless the figures describe a marked span
+	EmptyMark            *markView // nil unless a marked span has no values
 	Estimates            []quantileRow
 	Median, MedianWithin string            // the interval is empty if it is open, because Median then states it
 	Missing              *missingNodesView // nodes that have stopped reporting; nil if no node reported before the window
@@ -134,40 +137,58 @@ func normaliseWindow(form url.Values) {
 // metricPage shows one metric over a window.
 func (ui *UI) metricPage(ctx context.Context, form url.Values) (*renderedPage, error) {
 	normaliseWindow(form)
-	v := &metricView{
-		layoutView: ui.newLayout(pageTitleOf(form.Get("metric"))), Metric: form.Get("metric"), Nodes: form.Get("node"), TZ: form.Get("tz"),
-		Last: form.Get("last"), Period: form.Get("period"), Begin: form.Get("from"), End: form.Get("to"), P99: form.Get("p99"), By: form.Get("by"),
-		Partial: form.Get("partial"), Graph: form.Get(graphParam), GroupSort: form.Get(groupSortParam),
-	}
 	compare := form.Has(compareAllParam)
 	form.Del(compareAllParam)
+	form = withParams(withoutBase(form), "quantile", "") // an explanation's must not reach the next one
+	v := &metricView{
+		layoutView: ui.newLayout(""), Metric: form.Get("metric"), TZ: form.Get("tz"), Begin: form.Get("from"), End: form.Get("to"),
+		P99: form.Get("p99"), By: form.Get("by"), Graph: form.Get(graphParam),
+	}
+	v.Week.IsShown = form.Has(weekParam)
 	v.filterMenuSearch = formField{form.Get(searchLabelParam), form.Get(searchTextParam)}
 	form.Del(searchLabelParam)
 	form.Del(searchTextParam)
-	v.Windows = windowLinks(form)
-	v.Window = describeWindow(v.Windows, v.Last+v.Period)
+
+	err := ui.fillMetricView(ctx, v, form, compare)
+	dropRejected(form, err)
+	v.setSelection(form)
+	return ui.renderMetricView(ctx, "metric", v, form, err)
+}
+
+// setSelection sets the title, the form, and the links that the page has with or without data.
+func (v *metricView) setSelection(form url.Values) {
+	v.Title = selectionTitle(pageTitleOf(v.Metric), form)
+	v.Hidden = hiddenFields(form, queryFields...)
+	v.NodeFields = []string{""}
+	if v.Nodes = describeNodes(form); v.Nodes != "" {
+		v.NodeFields = form["node"]
+		v.AllNodes = metricLink(form, "node", "")
+	}
 	if name, _, hasLabels := strings.Cut(v.Metric, "{"); hasLabels && v.Metric != name+"{*}" {
 		v.AllLabelSets = &pageLink{Text: name + "{*}", Link: metricLink(form, "metric", name+"{*}")}
 	}
+
+	v.Windows = windowLinks(form)
+	v.Window = describeWindow(v.Windows, form.Get("last")+form.Get("period"))
+
+	v.Week.Link = metricLink(form, weekParam, "on")
+	if v.Week.IsShown {
+		v.Week.Link = metricLink(form, weekParam, "")
+	}
+
+	v.Tail = pageLink{Text: "Hide p99", Link: metricLink(form, "p99", "")}
+	picture := withParams(form, "p99", "")
 	if v.P99 == "" {
 		v.Tail = pageLink{Text: "Show p99", Link: metricLink(form, "p99", "on")}
-		v.PictureLink = "./plot.svg?" + withParams(form, "p99", "off").Encode()
-	} else {
-		v.Tail = pageLink{Text: "Hide p99", Link: metricLink(form, "p99", "")}
-		v.PictureLink = "./plot.svg?" + withParams(form, "p99", "").Encode()
+		picture.Set("p99", "off")
 	}
-	v.Week.Link = metricLink(form, weekParam, "on")
-	if form.Get(weekParam) != "" {
-		v.Week = weekView{IsShown: true, Link: metricLink(form, weekParam, "")}
-	}
-	err := ui.fillMetricView(ctx, v, form, compare)
 	if v.Lines != nil {
-		v.PictureLink = "./plot.svg?" + withParams(form, graphParam, v.statistic.String()).Encode()
+		picture = withParams(form, graphParam, v.statistic.String())
 	}
 	if v.StaleNotice != "" {
-		v.PictureLink += "&read=stale"
+		picture.Set("read", window.Stale.String())
 	}
-	return ui.renderMetricView(ctx, "metric", v, form, err)
+	v.PictureLink = "./plot.svg?" + picture.Encode()
 }
 
 // renderMetricView renders the page "metric" or "explain". err is the error of its queries, if any.
@@ -222,17 +243,31 @@ func (ui *UI) catchUp(ctx context.Context, v *metricView, form url.Values) (err 
 	}
 	v.Zone = v.zone.String()
 	stale, err := ui.Reader.CatchUp(ctx, form.Get("read"), v.zone)
+	if err != nil {
+		return err
+	}
+
+	// Such a read does not ask the leader, so it cannot tell whether the member is behind.
+	if isStaleRead(form) {
+		stale.Cause = "its address has read=stale"
+	}
 	v.StaleNotice = stale.Notice()
-	return err
+	return nil
+}
+
+func isStaleRead(form url.Values) bool {
+	level, err := window.ParseRead(form.Get("read"))
+	return err == nil && level == window.Stale
 }
 
 // fillMetricView runs the queries of the metric page. The charts cover the whole window. The tables
-// cover only the part of the window that the user has selected, if any.
+// cover only the marked span, if that has values. It settles the nodes and the mark in form.
 func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values, compare bool) error {
 	if err := ui.catchUp(ctx, v, form); err != nil {
 		return err
 	}
 	began, now := time.Now(), ui.Reader.Now()
+	ui.splitNodeLists(ctx, form)
 	v.Begin, v.End = reformatTimeInZone(v.Begin, now, v.zone), reformatTimeInZone(v.End, now, v.zone)
 	parsed, err := api.QueryFromProto(queryFromForm(form), now)
 	if err != nil {
@@ -244,18 +279,16 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if v.statistic, err = parseStatistic(form); err != nil {
 		return err
 	}
-	v.Statistics = statisticLinks(form, v.statistic)
-
+	if err := checkEqualSteps(parsed); err != nil {
+		return err
+	}
 	span, err := parsed.Span.At(now)
 	if err != nil {
 		return err
 	}
-	marked, err := parseMarkedSpan(form, now)
+	marked, err := parseMarkedSpan(form, now, v.zone)
 	if err != nil {
 		return err
-	}
-	if span.From != window.MinTime {
-		v.PanAndZoom = panAndZoomLinks(form, span, marked, now.Unix())
 	}
 
 	// An empty window has no result that would carry the warnings.
@@ -266,18 +299,37 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	v.Unmatched = nodes.Unmatched
 	v.Warnings = slices.Concat(v.Warnings, nodes.Warnings)
 
-	v.Filters, v.constantLabels = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
 	g, err := ui.queryGraphs(ctx, form, true)
 	v.Expiry = display.ExpiryWarnings(parsed.Metric, g.expiredBefore)
+	isEmpty := connect.CodeOf(ui.Errors.Map(err)) == connect.CodeNotFound
 	if connect.CodeOf(err) == connect.CodeNotFound {
 		v.Warnings = append(v.Warnings, hint.WarnOfUnsentValues(span, now)...)
+	}
+
+	// A mark outside the graph goes, before any link can repeat it.
+	var m mark
+	shown := span
+	if err == nil {
+		m, err = ui.placeMark(ctx, form, marked, g)
+		if span.From == window.MinTime {
+			shown = g.series.Span
+		}
+	}
+	if isEmpty || err == nil && m.span.Empty() {
+		form.Del(markParam)
+	}
+
+	// These lead away from an error too.
+	v.Filters, v.constantLabels = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
+	if shown.From != window.MinTime {
+		v.PanAndZoom = panAndZoomLinks(form, shown, m.span, now.Unix())
 	}
 	if err != nil {
 		return err
 	}
-	if span.From == window.MinTime {
-		v.PanAndZoom = panAndZoomLinks(form, g.series.Span, marked, now.Unix())
-	}
+
+	v.setMark(form, m)
+	v.Statistics = statisticLinks(form, v.statistic)
 	v.Unit = g.series.Unit
 	if g.cycleErr != nil {
 		v.CycleProblem = messageOf(g.cycleErr)
@@ -288,13 +340,13 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if isChosen && !v.statistic.isRate {
 		explained = withParams(form, "quantile", fmt.Sprint(v.statistic.q))
 	}
-	shown := span
-	if span.From == window.MinTime && !marked.Empty() {
-		shown = g.series.Span
+	if m.hasValues {
+		v.Explain = offerExplanation(explained, shown, m.span)
+	} else {
+		v.Explain = offerExplanation(explained, span, window.Span{})
 	}
-	v.Explain = offerExplanation(explained, shown, marked)
 
-	if err := ui.fillTables(ctx, v, form, g, marked, compare); err != nil {
+	if err := ui.fillTables(ctx, v, form, g, m.tableQuery(form), compare); err != nil {
 		return err
 	}
 
@@ -302,22 +354,22 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err != nil {
 		return err
 	}
-	v.drawGraphs(g, lines, marked)
+	v.drawGraphs(g, lines, m)
 	ui.fillWeek(ctx, v, form)
 
 	v.throttleAutoRefresh(time.Since(began))
 	return nil
 }
 
-// fillTables fills in the groups, and the summary unless the values have different units. The tables cover the marked
-// span, or else the window.
-func (ui *UI) fillTables(ctx context.Context, v *metricView, form url.Values, g metricGraphs, marked window.Span, compare bool) (err error) {
-	tableQuery := queryFromForm(form)
-	if !marked.Empty() {
-		v.Marked = &pageLink{Text: "Back to the whole window", Link: metricLink(form, "at", "")}
-		tableQuery.Last, tableQuery.Period = "", ""
-		tableQuery.From, tableQuery.To = formatURLTime(marked.From), formatURLTime(marked.To)
-	}
+// fillTables fills in the groups of tableQuery, and its summary unless the values have different units.
+func (ui *UI) fillTables(
+	ctx context.Context,
+	v *metricView,
+	form url.Values,
+	g metricGraphs,
+	tableQuery *dmtv1.QueryRequest,
+	compare bool,
+) (err error) {
 	v.Labels = ui.groupByLinks(ctx, form)
 	v.Groupings = slices.DeleteFunc(slices.Clone(v.Labels), func(l pageLink) bool {
 		return !l.Chosen && l.Text != nodeLabel && slices.Contains(v.constantLabels, l.Text)
@@ -329,9 +381,9 @@ func (ui *UI) fillTables(ctx context.Context, v *metricView, form url.Values, g 
 	if g.units != nil {
 		v.Units, v.Explain, v.Week = strings.Join(g.units, ", "), nil, weekView{}
 		if len(v.Groups.worst) == 0 {
-			return connect.NewError(connect.CodeNotFound, errors.New("the marked span has no values"))
+			return connect.NewError(connect.CodeNotFound, errors.New("no unit has a line"))
 		}
-	} else if err := ui.fillSummary(ctx, v, form, tableQuery, g.steps, compare); err != nil {
+	} else if err := ui.fillSummary(ctx, v, form, tableQuery, g, compare); err != nil {
 		return err
 	}
 
@@ -364,7 +416,7 @@ func (v *metricView) noteExpiredNodeRows(ofGraph int64) {
 
 // drawGraphs renders the first chart and the heat map with aligned time axes. The first chart shows
 // lines, or the median if that is nil.
-func (v *metricView) drawGraphs(g metricGraphs, lines *plot.Lines, marked window.Span) {
+func (v *metricView) drawGraphs(g metricGraphs, lines *plot.Lines, m mark) {
 	v.Step = g.series.Step.String()
 	if g.utcDaysUntil != 0 {
 		v.UTCUntil = formatPageTime(g.utcDaysUntil, v.zone)
@@ -376,10 +428,10 @@ func (v *metricView) drawGraphs(g metricGraphs, lines *plot.Lines, marked window
 	} = g.series
 	if lines != nil {
 		first = lines
-		v.Lines = newLinesView(lines, v.statistic, v.Groups)
+		v.Lines = newLinesView(lines, v.statistic, v.Groups, m)
 	}
 
-	o := plot.SVGOptions{Fluid: true, Height: medianChartHeight, Zone: v.zone, Steps: true, Marked: marked, NoTail: v.P99 == ""}
+	o := plot.SVGOptions{Fluid: true, Height: medianChartHeight, Zone: v.zone, Steps: true, Marked: m.span, NoTail: v.P99 == ""}
 	if g.heatmap != nil {
 		o.MinLabelWidth = max(first.LabelWidth(o), g.heatmap.LabelWidth())
 		heat := o
@@ -396,7 +448,7 @@ func (ui *UI) fillSummary(
 	v *metricView,
 	form url.Values,
 	tableQuery *dmtv1.QueryRequest,
-	graphSteps []window.Result,
+	g metricGraphs,
 	compare bool,
 ) error {
 	tableQuery.Quantiles = []float64{0.5, 0.25, 0.75, 0.9, 0.99}
@@ -415,6 +467,9 @@ func (ui *UI) fillSummary(
 	r := res.Results[0]
 	v.Count, v.NodeCount = strconv.FormatUint(r.Count, 10), formatNodeCount(r.Nodes, r.NodesUpperBound)
 	v.From, v.To = formatPageTime(r.Span.From, v.zone), formatPageTime(r.Span.To, v.zone)
+	if r.Span.From == window.MinTime { // the window has only an end
+		v.From = formatPageTime(g.series.Span.From, v.zone)
+	}
 	v.Min, v.Max = formatExtremes(r)
 	v.Bounds = r.Extremes != nil
 
@@ -437,7 +492,7 @@ func (ui *UI) fillSummary(
 		widths = v.Groups.Widths
 	}
 	v.Wide = widths.Line()
-	if r.Nodes > maxAutoCompareNodes || estimateNodeBuckets(r, graphSteps) > maxAutoCompareBuckets {
+	if r.Nodes > maxAutoCompareNodes || estimateNodeBuckets(r, g.steps) > maxAutoCompareBuckets {
 		if !compare {
 			v.Compared = &nodesView{Link: "./metric?" + compareAllParam + "&" + form.Encode()}
 			return nil

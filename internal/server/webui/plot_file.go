@@ -29,13 +29,25 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 		return nil, connect.NewError(connect.CodeUnavailable, errors.New(notice+`; add "&read=stale" to the address to plot this data anyway`))
 	}
 
+	ui.splitNodeLists(ctx, form)
+	marked, err := parseMarkedSpan(form, ui.Reader.Now(), zone)
+	if err != nil {
+		return nil, err
+	}
+
 	q := window.Query{Metric: window.Metric(form.Get("metric")), Nodes: queryFromForm(form).GetNodes(), Read: window.Stale}
 	g, err := ui.queryGraphs(ctx, form, false)
 	if err != nil {
 		return nil, hint.CatalogueOf(ui.Reader).ExtendError(ctx, q, err)
 	}
 
-	// An image has only its title for a warning.
+	m, err := ui.placeMark(ctx, form, marked, g)
+	if err != nil {
+		return nil, err
+	}
+
+	// An image has only its title for the nodes, and for a warning.
+	g.series.Metric = selectionTitle(g.series.Metric, form)
 	nodes, err := ui.Reader.CheckNodes(ctx, q, false)
 	if err != nil {
 		return nil, err
@@ -52,16 +64,19 @@ func (ui *UI) plotPage(ctx context.Context, form url.Values) (*renderedPage, err
 	if g.expiredBefore != 0 {
 		g.series.Metric = "expired before " + formatPageTime(g.expiredBefore, zone) + ": " + g.series.Metric
 	}
+	if isStaleRead(form) {
+		g.series.Metric = "may be out of date: " + g.series.Metric
+	}
 	if missing := ui.Reader.Notices().MissingClusters; len(missing) > 0 {
 		g.series.Metric = "partial, without " + strings.Join(missing, ", ") + ": " + g.series.Metric
 	}
 
-	lines, err := ui.queryChosenLines(ctx, form, g)
+	lines, err := ui.queryChosenLines(ctx, form, g, m)
 	if err != nil {
 		return nil, err
 	}
 
-	o := plot.SVGOptions{Zone: zone, NoTail: form.Get("p99") == "off"}
+	o := plot.SVGOptions{Zone: zone, Marked: m.span, NoTail: form.Get("p99") == "off"}
 	if lines != nil {
 		return &renderedPage{http.StatusOK, "image/svg+xml", lines.SVG(o)}, nil
 	}
