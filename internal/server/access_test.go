@@ -397,15 +397,11 @@ func TestToken_ResetAndLogin(t *testing.T) {
 			t.Fatalf("login: %s, %v", in.Status, in.Header)
 		}
 		cookie := in.Cookies()[0]
-		if !cookie.HttpOnly || cookie.SameSite != http.SameSiteStrictMode {
+		if !cookie.HttpOnly || cookie.SameSite != http.SameSiteLaxMode {
 			t.Errorf("cookie: %v", cookie)
 		}
 		if res := get("/", cookie); res.StatusCode != http.StatusOK {
 			t.Errorf("a page with the cookie: %s", res.Status)
-		}
-		cookie.Value = a.withToken(secret).createToken(t, &dmtv1.Token{Name: "agent", Role: "write"})
-		if res := get("/", cookie); res.StatusCode != http.StatusForbidden || res.Header.Get("Content-Type") != "text/plain; charset=utf-8" {
-			t.Errorf("a page for a token without read access: %s, %v", res.Status, res.Header)
 		}
 		if res := get("/metrics", cookie); res.StatusCode != http.StatusUnauthorized {
 			t.Errorf("/metrics with the login cookie: %s, want 401", res.Status)

@@ -29,9 +29,9 @@ func (s *Server) federationRoutes(options connect.HandlerOption) []route.Route {
 	_, h := dmtv1connect.NewFederationHandler(service, options, connect.WithCompressMinBytes(math.MaxInt)) // sketches hardly compress
 	h = withReleaseHeader(h)
 	return []route.Route{
-		{Pattern: dmtv1connect.FederationIdentifyProcedure, Permission: route.AnyRole, Handler: h, Diagnostic: true},
-		{Pattern: dmtv1connect.FederationBeginProcedure, Permission: route.Read, Handler: h},
-		{Pattern: dmtv1connect.FederationReadProcedure, Permission: route.Read, Kind: route.ServerStream, Handler: h},
+		{Pattern: dmtv1connect.FederationIdentifyProcedure, Permission: route.AnyRole, Handler: h, FeedsGatewayPages: true, Diagnostic: true},
+		{Pattern: dmtv1connect.FederationBeginProcedure, Permission: route.Read, Handler: h, FeedsGatewayPages: true},
+		{Pattern: dmtv1connect.FederationReadProcedure, Permission: route.Read, Kind: route.ServerStream, Handler: h, FeedsGatewayPages: true},
 	}
 }
 
@@ -46,7 +46,7 @@ func (f *federationService) Identify(ctx context.Context, req *dmtv1.IdentifyReq
 			return nil, err
 		}
 	}
-	res := &dmtv1.IdentifyResponse{ClusterId: f.server.raftNode.ClusterID()}
+	res := &dmtv1.IdentifyResponse{ClusterId: f.server.raftNode.ClusterID(), TokenName: auth.CallerOf(ctx).Name}
 	if req.GetWithStatus() {
 		res.Status = f.server.statusForCaller(ctx)
 		res.Status.MaxRequestsIsFinal = new(true)

@@ -161,9 +161,10 @@ func StartGateway(ctx context.Context, o GatewayOptions) (_ *Gateway, err error)
 		Authorize:  g.Authorize,
 		RequireTLS: certificates != nil,
 		AnyHost:    o.allowsRemoteConnections(),
+		CookieName: g.CookieName,
 		Hosts:      g.acceptedHosts(o.Options),
 	})
-	g.httpServer = g.newHTTPServer(o.Options, g.routes(o.Options), func(next http.Handler) http.Handler {
+	g.httpServer = g.newHTTPServer(o.Options, g.routes(o.Options), g.newUI(), func(next http.Handler) http.Handler {
 		return relay(g.ReportRejectedBodies(next))
 	})
 
@@ -215,7 +216,16 @@ func (g *Gateway) routes(o Options) []route.Route {
 		})
 	}
 
-	ui := &webui.UI{
+	forward := g.WriteHandler(g.log, g.metrics.ObserveRequest)
+	return slices.Concat(
+		withProtocol("api", tracker),
+		protocolRoutes(forward, forward, forward),
+		g.sharedRoutes(o, g.newUI(), healthService{g.Err, g.checkReady}),
+	)
+}
+
+func (g *Gateway) newUI() *webui.UI {
+	return &webui.UI{
 		Sources:      g.Clusters,
 		Auth:         g.Clusters,
 		Errors:       g.errMapper,
@@ -223,18 +233,10 @@ func (g *Gateway) routes(o Options) []route.Route {
 		Version:      g.version,
 		IsGateway:    true,
 		ClusterNames: g.Clusters.Names(),
-		Status: func(ctx context.Context) *dmtv1.StatusResponse {
-			res, _ := g.status(ctx, api.ContactAll) // after a denial, the page's own read fails too
-			return res
+		Status: func(ctx context.Context) (*dmtv1.StatusResponse, error) {
+			return g.status(ctx, api.ContactAll)
 		},
 	}
-
-	forward := g.WriteHandler(g.log, g.metrics.ObserveRequest)
-	return slices.Concat(
-		withProtocol("api", tracker),
-		protocolRoutes(forward, forward, forward),
-		g.sharedRoutes(o, ui, healthService{g.Err, g.checkReady}),
-	)
 }
 
 // Status describes the gateway and its clusters.

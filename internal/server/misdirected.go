@@ -8,6 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
+	"github.com/distributed-median-tracker/dmt/internal/server/webui"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/promapi"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/receiver"
@@ -15,14 +16,21 @@ import (
 
 // rejectMisdirected serves the requests that no route accepts. Senders often show only the status, so a write that it
 // recognises is also listed in the table of outcomes.
-func rejectMisdirected(w http.ResponseWriter, r *http.Request) {
-	advice, writeProtocol := adviseMisdirected(r)
-	rejection.SetSource(r.Context(), rejection.Source{
-		Protocol: cmp.Or(writeProtocol, route.FromContext(r.Context()).Protocol, "unknown"),
-		Write:    writeProtocol != "",
-		Client:   route.ClientAddress(r.Context()),
-	})
-	httpjson.NotFound(w, r, advice)
+func rejectMisdirected(ui *webui.UI) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		advice, writeProtocol := adviseMisdirected(r)
+		if webui.IsFromBrowser(r) {
+			ui.ServeNotFound(w, r, advice)
+			return
+		}
+
+		rejection.SetSource(r.Context(), rejection.Source{
+			Protocol: cmp.Or(writeProtocol, route.FromContext(r.Context()).Protocol, "unknown"),
+			Write:    writeProtocol != "",
+			Client:   route.ClientAddress(r.Context()),
+		})
+		httpjson.NotFound(w, r, advice)
+	}
 }
 
 // adviseMisdirected returns where a request belongs, or "" if that is unknown. If the request has values for dmt, it

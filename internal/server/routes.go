@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"io"
 	"net/http"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"connectrpc.com/grpcreflect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
@@ -25,17 +27,21 @@ import (
 // routes returns the route table. Paths that are not in the table get status 404.
 func (s *Server) routes(o Options) []route.Route {
 	options := s.handlerOptions(s.auth.AuditInterceptor())
-	ui := &webui.UI{
-		Sources: s.reader, Auth: s.auth, Errors: s.errMapper, Status: s.statusForCaller, Senders: s.listSenders, Usage: s.reportUsage,
-		MemberID: s.raftNode.ID(), Version: s.version, ClusterID: s.raftNode.ClusterID,
-	}
 	tracker := trackerRoutes(s, options)
 	return slices.Concat(
 		withProtocol("api", slices.Concat(tracker, s.federationRoutes(options))),
 		s.ingestProtocolRoutes(o, options),
 		withProtocol("member", s.memberRoutes(tracker, options)),
-		s.sharedRoutes(o, ui, healthService{s.Err, s.checkReady}),
+		s.sharedRoutes(o, s.newUI(), healthService{s.Err, s.checkReady}),
 	)
+}
+
+func (s *Server) newUI() *webui.UI {
+	return &webui.UI{
+		Sources: s.reader, Auth: s.auth, Errors: s.errMapper, Senders: s.listSenders, Usage: s.reportUsage,
+		MemberID: s.raftNode.ID(), Version: s.version, ClusterID: s.raftNode.ClusterID,
+		Status: func(ctx context.Context) (*dmtv1.StatusResponse, error) { return s.statusForCaller(ctx), nil },
+	}
 }
 
 // sharedRoutes lists the routes that differ between a member and a gateway only in their sources.
@@ -102,7 +108,7 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		rpc(dmtv1connect.TrackerExplainProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerChangesProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerQuarantinesProcedure, route.Read, route.Unary),
-		rpc(dmtv1connect.TrackerSendersProcedure, route.Read, route.Unary),
+		{Pattern: dmtv1connect.TrackerSendersProcedure, Permission: route.Read, Handler: tracker, FeedsGatewayPages: true},
 		rpc(dmtv1connect.TrackerUsageProcedure, route.Read, route.Unary),
 		rpc(dmtv1connect.TrackerSharedSeriesProcedure, route.Read, route.Unary),
 		atLeader(dmtv1connect.TrackerRetentionProcedure, route.Read, route.Unary),

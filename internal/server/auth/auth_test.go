@@ -53,10 +53,14 @@ func TestWrap_EnforcesThePermissionOfTheRoute(t *testing.T) {
 		f(route.Route{Permission: route.Write}, "Authorization", "Bearer s3cret", 403)
 		f(read, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("anyone:s3cret")), 200)
 		f(read, "Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte("s3cret:wrong")), 401)
-		f(read, "Cookie", CookieName+"=s3cret", 401)
-		f(route.Route{Permission: route.Read, Kind: route.Page}, "Cookie", CookieName+"=s3cret", 200)
+		cookie := a.CookieName() + "=" + Cookie{Session: NewSession("s3cret", ByMember, time.Now())}.String()
+		page := route.Route{Permission: route.Read, Kind: route.Page}
+		f(read, "Cookie", cookie, 401)
+		f(page, "Cookie", cookie, 200)
+		f(page, "Cookie", a.CookieName()+"=s3cret", 401)
 		time.Sleep(time.Hour)
 		f(read, "Authorization", "Bearer s3cret", 401)
+		f(page, "Cookie", cookie, 401)
 		member.ageErr = raftfsm.ErrTooStale
 		f(read, "Authorization", "Bearer s3cret", 503)
 	})

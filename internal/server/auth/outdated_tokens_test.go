@@ -47,8 +47,7 @@ func TestIdentifyClient_NamesTheCauseAfterARefresh(t *testing.T) {
 
 		ctx := route.NewContext(t.Context(), &route.Route{Permission: route.Read})
 		r := httptest.NewRequestWithContext(ctx, http.MethodGet, "/", nil)
-		r.Header.Set("Authorization", "Bearer unknown")
-		if c, err := a.identifyClient(r, route.Read); c != nil || errorReason(err) != want {
+		if c, err := a.identifyClient(r, proof{secret: "unknown"}, route.Read); c != nil || errorReason(err) != want {
 			t.Errorf("identifyClient with %d tokens at the leader = %v, %v; want the reason %s", len(atLeader), c, err, want)
 		}
 	}

@@ -28,6 +28,7 @@ const (
 // Credentials are those that a gateway passes from its caller to the clusters.
 type Credentials struct {
 	secret     string
+	session    Session // of a browser, which has no secret
 	needsToken bool
 	client     string // IP address, for the audit log of the clusters
 }
@@ -54,7 +55,14 @@ func (c Credentials) WithSecret(secret string) Credentials {
 	return c
 }
 
-// Fingerprint is equal for callers whom the clusters cannot tell apart.
+// WithSession returns c with a session in place of its token.
+func (c Credentials) WithSession(s Session) Credentials {
+	c.secret = ""
+	c.session = s
+	return c
+}
+
+// Fingerprint is equal for callers of the API whom the clusters cannot tell apart.
 func (c Credentials) Fingerprint() [sha256.Size]byte {
 	if c.needsToken {
 		return tokens.Hash("+" + c.secret)
@@ -71,6 +79,9 @@ func (c Credentials) AddTo(h http.Header) {
 	if c.secret != "" {
 		h.Set("Authorization", "Bearer "+c.secret)
 	}
+	if c.session != "" {
+		h.Set("Authorization", sessionScheme+" "+string(c.session))
+	}
 	if c.needsToken {
 		h.Set(needsTokenHeader, "1")
 	}
@@ -86,6 +97,7 @@ type RelayConfig struct {
 	RequireTLS bool
 	AnyHost    bool
 	Hosts      []string
+	CookieName func() string
 
 	// Authorize asks the clusters for a permission, on the routes that read no data from them.
 	Authorize func(context.Context, route.Permission) error
@@ -97,14 +109,17 @@ func Relay(cfg RelayConfig) route.Middleware {
 	audit := &auditLog{log: cfg.Audit}
 	return func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			rt, c := route.FromContext(r.Context()), Credentials{needsToken: !isTrustedWithoutToken(r)}.WithSecret(tokenSecretOf(r))
+			rt := route.FromContext(r.Context())
+			p := proofOf(r, ByGateway, cfg.CookieName)
+
+			c := Credentials{session: p.session, needsToken: !isTrustedWithoutToken(r)}.WithSecret(p.secret)
 			c.client = route.ClientAddress(r.Context())
 			if host, _, err := net.SplitHostPort(c.client); err == nil {
 				c.client = host
 			}
 			r = r.WithContext(WithCredentials(r.Context(), c))
 			r.Header.Del(api.ForwardedHeader)
-			if c.secret == "" && rt.Permission != route.Public { // it has an effect only if a cluster denies the request
+			if p.isEmpty() && rt.Permission != route.Public { // it has an effect only if a cluster denies the request
 				challenge(w, rt)
 			}
 			if err := cfg.check(w, r); err != nil {

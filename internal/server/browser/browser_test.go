@@ -335,7 +335,7 @@ func TestRefresh_KeepsFocusAndInput(t *testing.T) {
 	}
 	b.awaitRefresh("plotAreas()[0]")
 	check("the first value", "node=web")
-	eval[bool](b, "navigate({ p99: '1' }), true")
+	eval[bool](b, "history.replaceState(null, '', location.href + '&p99=1'), refresh(), true")
 	b.await("document.querySelector('input[name=p99]')")
 	check("a new hidden field", "node=web")
 

@@ -1,21 +1,23 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
 	"io"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
+
+	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
-	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // probeTimeout is how long a cluster that hangs delays a scrape or a health check.
@@ -37,16 +39,8 @@ func (g *Clusters) Authorize(ctx context.Context, permission route.Permission) e
 		req.Permission = dmtv1.IdentifyRequest_MONITOR
 	}
 
-	errs := inParallel(g.all, func(c *cluster) error {
-		began := time.Now()
-		_, err := c.identify(ctx, probeTimeout, req)
-		g.observe(c, began, 0, err)
-		return err
-	})
-
-	isDenied := slices.ContainsFunc(errs, func(err error) bool {
-		return stateOf(err) == api.ClusterDenied
-	})
+	_, errs := g.identifyToAll(ctx, probeTimeout, req)
+	isDenied := slices.ContainsFunc(errs, isDenial)
 	isGranted := !isDenied && slices.Contains(errs, nil)
 	if permission == route.Monitor {
 		// Scrapes must go on while no cluster responds, so the last decision stands.
@@ -76,15 +70,51 @@ func (c *grantCache) update(caller [sha256.Size]byte, isGranted, isDenied bool) 
 	return c.granted[caller]
 }
 
-// CheckLogin returns an error unless every available cluster grants read access to a secret.
-func (g *Clusters) CheckLogin(r *http.Request, secret string) error {
-	credentials := auth.CredentialsOf(r.Context()).WithSecret(secret)
-	ctx := auth.WithCredentials(r.Context(), credentials)
-
-	s := g.newSession(ctx, query.Request{Partial: true})
-	_, err := s.CatchUp(ctx, window.Stale.String(), time.UTC)
-	return err
+// CookieName returns the name of the cookie, which all gateways with the same clusters share.
+func (g *Clusters) CookieName() string {
+	var addresses []string
+	for _, c := range g.all {
+		addresses = append(addresses, c.addresses...)
+	}
+	slices.Sort(addresses)
+	return auth.CookieName(strings.Join(addresses, " "))
 }
+
+// CheckSession returns the name of the session's token, which may have any role. At least one cluster must
+// accept the session, and none may deny it.
+func (g *Clusters) CheckSession(r *http.Request, s auth.Session) (tokenName string, err error) {
+	ctx := auth.WithCredentials(r.Context(), auth.CredentialsOf(r.Context()).WithSession(s))
+
+	tokenName, errs := g.identifyToAll(ctx, g.cfg.Timeout, new(dmtv1.IdentifyRequest))
+	if slices.Contains(errs, nil) && !slices.ContainsFunc(errs, isDenial) {
+		return tokenName, nil
+	}
+
+	err = joinFailures(errs...)
+	if d, _ := api.FromError(err); d.GetReason() == api.ReasonNeedsCredentials {
+		// The cluster has not seen the session, or cannot use it.
+		return "", api.Error(connect.CodeUnauthenticated, api.Detail(d.GetReason(), "", ""),
+			"a cluster accepts no login: each needs this token, and members of the gateway's release")
+	}
+	return "", err
+}
+
+// identifyToAll presents the caller to every cluster. It returns the result of each, and the token's name in the
+// first that knows one.
+func (g *Clusters) identifyToAll(ctx context.Context, timeout time.Duration, req *dmtv1.IdentifyRequest) (tokenName string, errs []error) {
+	names := make([]string, len(g.all))
+	errs = inParallel(g.all, func(c *cluster) error {
+		began := time.Now()
+		res, err := c.identify(ctx, timeout, req)
+		g.observe(c, began, 0, err)
+
+		names[slices.Index(g.all, c)] = res.GetTokenName()
+		return err
+	})
+	return cmp.Or(names...), errs
+}
+
+func isDenial(err error) bool { return stateOf(err) == api.ClusterDenied }
 
 // readinessCache keeps health checks, which need no token, from multiplying into the clusters.
 type readinessCache struct {

@@ -70,6 +70,9 @@ type Route struct {
 	// member authorises it even if its token list may be outdated, so that the route works during
 	// an outage.
 	Diagnostic bool
+	// FeedsGatewayPages marks an RPC that a gateway calls to make a page. It accepts a session that a
+	// gateway has issued, and so must only read.
+	FeedsGatewayPages bool
 	// Protocol names the endpoint's protocol in metrics and logs.
 	Protocol string
 	// IsForeign marks the ingest protocol of another system. Its senders drop a rejected request

@@ -86,7 +86,6 @@ func changesLink(form url.Values, changes ...string) string {
 // changesPage lists the disruptions, and ranks the metric names and services whose distribution has changed. It examines
 // every name, which can take seconds, so the script adds its list to the first page only after that has loaded.
 func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, error) {
-	began := time.Now()
 	if form.Get("last") == "" {
 		form.Set("last", defaultWindow)
 	}
@@ -96,9 +95,25 @@ func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, 
 		v.Windows = append(v.Windows, pageLink{w.text, changesLink(form, "last", w.last), w.last == v.Last})
 	}
 
-	err := ui.fillChanges(ctx, v, form)
+	// The wait for a leader costs the member nothing, so it does not count as time of the search.
+	var took time.Duration
+	zone, err := ui.catchUpForChanges(ctx, v, form)
+	if err == nil {
+		began := time.Now()
+		err = ui.fillChanges(ctx, v, form, zone)
+		took = time.Since(began)
+	}
 	v.Notices = ui.Reader.Notices()
-	v.Refresh = int(max(minChangesRefresh, changesRefreshFactor*time.Since(began)).Seconds())
+	if isDenial(err) {
+		return nil, err
+	}
+
+	// An outage can end at any moment, and the page must not report it for long after that.
+	least := minChangesRefresh
+	if v.StaleNotice != "" || v.Notices.MissingClusters != nil || err != nil && isTemporary(ui.Errors.Map(err)) {
+		least = refreshSeconds * time.Second
+	}
+	v.Refresh = int(max(least, changesRefreshFactor*took).Seconds())
 
 	status := http.StatusOK
 	if err != nil {
@@ -107,8 +122,6 @@ func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, 
 		status = api.HTTPStatus(connect.CodeOf(err))
 
 		switch connect.CodeOf(err) {
-		case connect.CodeUnauthenticated:
-			return nil, err
 		case connect.CodeInvalidArgument:
 			v.Refresh = 0
 		case connect.CodeDeadlineExceeded:
@@ -143,19 +156,21 @@ func parseChangesQuery(form url.Values) (window.ChangesQuery, error) {
 	return q, nil
 }
 
-// fillChanges runs the queries of the page.
-func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values) error {
+// catchUpForChanges brings the reader up to date, and returns the time zone of the page.
+func (ui *UI) catchUpForChanges(ctx context.Context, v *changesView, form url.Values) (*time.Location, error) {
 	zone, err := api.LoadZone(v.TZ)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	v.Zone = zone.String()
 
 	stale, err := ui.Reader.CatchUp(ctx, form.Get("read"), zone)
 	v.StaleNotice = stale.Notice()
-	if err != nil {
-		return err
-	}
+	return zone, err
+}
+
+// fillChanges runs the queries of the page.
+func (ui *UI) fillChanges(ctx context.Context, v *changesView, form url.Values, zone *time.Location) error {
 	q, err := parseChangesQuery(form)
 	if err != nil {
 		return err

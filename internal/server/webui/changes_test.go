@@ -70,6 +70,23 @@ func TestChangesPage_RefreshesRarely(t *testing.T) {
 	})
 }
 
+// leaderlessSource waits long for a leader, and then reads local data.
+type leaderlessSource struct{ query.Source }
+
+func (s leaderlessSource) Open(context.Context, query.Request) query.Source { return s }
+
+func (leaderlessSource) CatchUp(context.Context, string, *time.Location) (query.Staleness, error) {
+	time.Sleep(5 * time.Second)
+	return query.Staleness{Cause: "no leader"}, nil
+}
+
+func TestChangesPage_RefreshesSoonInAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		_, get := serveUI(t, func(ui *UI) { ui.Sources = leaderlessSource{ui.Sources.(query.Source)} })
+		wantPage(t, get, "/changes?top=4", "no leader", `data-refresh="10"`)
+	})
+}
+
 func TestChangeRow_LinksToTheWindowsOfTheChange(t *testing.T) {
 	now := time.Date(2000, 1, 2, 0, 30, 0, 0, time.UTC)
 	minutes := func(from, to int64) window.Period {

@@ -10,7 +10,6 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // healthView is the template data for the problems of the cluster.
@@ -36,16 +35,11 @@ type memberRow struct {
 
 // clusterPage lists the alarms and the members. It works without a leader.
 func (ui *UI) clusterPage(ctx context.Context, _ url.Values) (*renderedPage, error) {
-	if ui.IsGateway {
-		// A gateway learns only from a read whether its clusters accept the caller.
-		if _, err := ui.Reader.CatchUp(ctx, window.Stale.String(), time.UTC); err != nil {
-			return nil, err
-		}
+	status, err := ui.Status(ctx)
+	if err != nil {
+		return nil, err
 	}
-
-	status := ui.Status(ctx)
 	v := clusterView{layoutView: ui.newLayout("Cluster"), healthView: ui.newHealthView(status), Warnings: status.GetWarnings()}
-	v.Notices.Settings = ui.Reader.Notices().Settings
 
 	if !ui.IsGateway {
 		v.Members = memberRows("", status)

@@ -2,7 +2,6 @@ package webui
 
 import (
 	"net/http"
-	"net/url"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -10,7 +9,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
-	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
 const (
@@ -19,44 +17,84 @@ const (
 
 	// maxLoginFormBytes limits the body of the login form. It is far larger than a token.
 	maxLoginFormBytes = 8 << 10
+
+	// cookieLifetime outlasts the session, so that the login can say that the session has expired.
+	cookieLifetime = 30 * auth.SessionLifetime
 )
 
 // loginView is the template data for the login page.
 type loginView struct {
 	layoutView
-	To      string // redirect target after the login
-	Problem string
+	To           string // redirect target after the login
+	Problem      string // of the posted token, or of the browser's session
+	CurrentToken string // name of the token of a valid session
+	HasLoggedOut bool
+	SessionHours float64
 }
 
-// serveLogin shows the login form, or checks a posted token and stores it in a cookie.
+// serveLoginForm shows the form, and says why it appears. It is public, so it shows nothing about the cluster.
+func (ui *UI) serveLoginForm(w http.ResponseWriter, r *http.Request) {
+	form := r.URL.Query()
+	v := loginView{To: form.Get("to"), HasLoggedOut: form.Has("out")}
+
+	if session := auth.ReadCookie(r, ui.Auth.CookieName()).Session; session != "" {
+		name, err := ui.Auth.CheckSession(r, session)
+		switch {
+		case err == nil:
+			v.CurrentToken = name
+		case isDenial(err):
+			v.Problem = "Log in again: " + messageOf(err)
+		default:
+			v.Problem = "Your session cannot be checked: " + messageOf(err)
+		}
+	}
+	ui.writeLoginForm(w, r, http.StatusOK, v)
+}
+
+func (ui *UI) writeLoginForm(w http.ResponseWriter, r *http.Request, status int, v loginView) {
+	v.layoutView = layoutView{Title: "Log in", Root: "."}
+	v.To = safeRedirectPath(v.To)
+	v.SessionHours = auth.SessionLifetime.Hours()
+
+	p, err := renderTemplate("login.html", v)
+	if err != nil {
+		ui.writePageError(w, r, ui.Errors.ConnectError(err))
+		return
+	}
+	p.status = status
+	p.ServeHTTP(w, r)
+}
+
+// serveLogin shows the form, or checks a posted token and begins a session.
 func (ui *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodPost {
-		ui.loginPage(http.StatusOK, r.URL.Query().Get("to"), "").ServeHTTP(w, r)
+		ui.serveLoginForm(w, r)
 		return
 	}
+
 	r.Body = http.MaxBytesReader(w, r.Body, maxLoginFormBytes)
-	to, secret := r.FormValue("to"), strings.TrimSpace(r.FormValue("token"))
-	if err := ui.Auth.CheckLogin(r, secret); err != nil {
-		ui.loginPage(api.HTTPStatus(connect.CodeOf(err)), to, messageOf(err)).ServeHTTP(w, r)
+	to := r.FormValue("to")
+	secret := strings.TrimSpace(r.FormValue("token"))
+
+	issuer := auth.ByMember
+	if ui.IsGateway {
+		issuer = auth.ByGateway
+	}
+	session := auth.NewSession(secret, issuer, ui.Sources.Now())
+
+	name, err := ui.Auth.CheckSession(r, session)
+	if err != nil {
+		ui.writeLoginForm(w, r, api.HTTPStatus(connect.CodeOf(err)), loginView{To: to, Problem: "The login failed: " + messageOf(err)})
 		return
 	}
-	setTokenCookie(w, r, secret, 0)
+
+	ui.setCookie(w, r, auth.Cookie{Session: session, TokenName: name}.String(), int(cookieLifetime.Seconds()))
 	redirectRelative(w, safeRedirectPath(to))
 }
 
-// loginPage renders the form. It is public, so it shows nothing about the cluster.
-func (ui *UI) loginPage(status int, to, problem string) *renderedPage {
-	p, err := renderTemplate("login.html", loginView{layoutView{Title: "Log in"}, to, problem})
-	if err != nil {
-		return ui.errorPage(err)
-	}
-	p.status = status
-	return p
-}
-
-func serveLogout(w http.ResponseWriter, r *http.Request) {
-	setTokenCookie(w, r, "", -1)
-	redirectRelative(w, loginPath)
+func (ui *UI) serveLogout(w http.ResponseWriter, r *http.Request) {
+	ui.setCookie(w, r, "", -1)
+	redirectRelative(w, loginPath+"?out")
 }
 
 // redirectRelative redirects the browser to a path on this server. Unlike http.Redirect, it keeps
@@ -66,24 +104,20 @@ func redirectRelative(w http.ResponseWriter, path string) {
 	w.WriteHeader(http.StatusSeeOther)
 }
 
-// setTokenCookie stores a token in a same-site session cookie that scripts cannot read. A negative
-// maxAge deletes the cookie. The cookie has no Path, so browsers restrict it to the directory of
-// the login page. Other applications behind the same proxy therefore do not receive it.
-func setTokenCookie(w http.ResponseWriter, r *http.Request, secret string, maxAge int) {
-	http.SetCookie(w, &http.Cookie{Name: auth.CookieName, Value: secret, MaxAge: maxAge, HttpOnly: true, Secure: proxy.UsesHTTPS(r), SameSite: http.SameSiteStrictMode})
-}
-
-// writePageError responds to a rejected page request. It redirects to the login form if the request
-// lacks a valid token.
-func (ui *UI) writePageError(w http.ResponseWriter, r *http.Request, err *connect.Error) {
-	switch {
-	case !route.IsPageView(r):
-		route.WriteRPCError(w, r, err)
-	case err.Code() == connect.CodeUnauthenticated && ui.Auth.HasTokens():
-		redirectRelative(w, loginPath+"?to="+url.QueryEscape(r.URL.RequestURI()))
-	default:
-		route.WriteTextError(w, r, err)
-	}
+// setCookie sets the cookie of the session, or deletes it if maxAge is negative. The cookie has no Path, so
+// browsers restrict it to the directory of the login page, and other applications behind the same proxy do not
+// receive it.
+func (ui *UI) setCookie(w http.ResponseWriter, r *http.Request, value string, maxAge int) {
+	http.SetCookie(w, &http.Cookie{
+		Name:     ui.Auth.CookieName(),
+		Value:    value,
+		MaxAge:   maxAge,
+		HttpOnly: true,
+		Secure:   proxy.UsesHTTPS(r),
+		// A link on another site must open the page. That is safe, because the cookie is valid only for
+		// requests without side effects.
+		SameSite: http.SameSiteLaxMode,
+	})
 }
 
 // safeRedirectPath returns target if it is a path on this site, and "/" otherwise, to prevent open

@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 )
 
-type withTokens struct{ Authenticator }
+type withTokens struct{ noTokens }
 
 func (withTokens) HasTokens() bool { return true }
 

@@ -204,7 +204,7 @@ func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, 
 	}
 	switch code := connect.CodeOf(ui.Errors.Map(err)); {
 	case err == nil:
-	case code == connect.CodeUnauthenticated:
+	case isDenial(err):
 		return nil, err
 	case code == connect.CodeNotFound:
 		v.Problem = "No data in this window."
@@ -225,9 +225,16 @@ func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, 
 		}
 	default:
 		v.Problem, status = messageOf(ui.Errors.Map(err)), api.HTTPStatus(code)
+		if isTemporary(ui.Errors.Map(err)) {
+			v.Refresh = max(v.Refresh, refreshSeconds)
+		}
 	}
 	if !ui.IsGateway { // its status would contact the clusters that the selector excludes
-		v.Alarms = ui.Status(ctx).GetAlarms() // fetch the status last, because the queries may have waited for an election
+		cluster, err := ui.Status(ctx) // last, because the queries may have waited for an election
+		if err != nil {
+			return nil, err
+		}
+		v.Alarms = cluster.GetAlarms()
 	}
 	p, err := renderTemplate(page+".html", v)
 	if err == nil {

@@ -115,13 +115,17 @@ func (row metricSummary) selector() string {
 // overviewPage lists the alarms and the metrics. It works without a leader, because operators need
 // it most then.
 func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage, error) {
-	stale, err := ui.Reader.CatchUp(ctx, "", time.UTC)
-	if code := connect.CodeOf(err); err != nil && (ui.IsGateway || code == connect.CodeUnauthenticated || code == connect.CodePermissionDenied) {
-		return nil, err
+	stale, readErr := ui.Reader.CatchUp(ctx, "", time.UTC)
+	if readErr != nil && ui.IsGateway {
+		return nil, readErr
 	}
 
 	began := time.Now()
-	v := &overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), healthView: ui.newHealthView(ui.Status(ctx))}
+	status, err := ui.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	v := &overviewView{layoutView: ui.newLayout("Distributed Median Tracker"), healthView: ui.newHealthView(status)}
 	v.StaleNotice = stale.Notice()
 	v.Search = form.Get("q")
 	v.Sort = form.Get("sort")
@@ -135,8 +139,8 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	v.AllNames = "./?" + withParams(form, "name", "").Encode()
 
 	// The member's data may be wrong. Its alarms tell why, so the page must not fail.
-	if err != nil {
-		v.Problem = messageOf(ui.Errors.Map(err))
+	if readErr != nil {
+		v.Problem = messageOf(ui.Errors.Map(readErr))
 		return renderTemplate("overview.html", v)
 	}
 

@@ -1,5 +1,5 @@
 // Package webui serves the web UI: the overview, the changes, the metric page, its chart as an SVG file, the
-// explanation of a change, the tables of senders, usage and members, and the login page.
+// explanation of a change, the tables of senders, usage and members, the login, and a page for errors.
 //
 // Pages load nothing from other sites, and escape every name. They work without JavaScript, which
 // only makes them update faster. All links are relative, so that a proxy can serve the pages under
@@ -8,9 +8,9 @@ package webui
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"embed"
-	"errors"
 	"html/template"
 	"net/http"
 	"net/url"
@@ -18,11 +18,10 @@ import (
 	"sync"
 	"time"
 
-	"connectrpc.com/connect"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
@@ -54,6 +53,7 @@ const (
 	maxRefreshSeconds = 60
 
 	scriptPath = "/page.js"
+	plotPath   = "/plot.svg"
 )
 
 // pageHeaders forbid caching, framing and content from other sites.
@@ -67,19 +67,19 @@ var pageHeaders = map[string]string{
 // Authenticator is the part of an auth.Authorizer that the login uses.
 type Authenticator interface {
 	HasTokens() bool
-	CheckLogin(r *http.Request, secret string) error
+	CookieName() string
+	CheckSession(*http.Request, auth.Session) (tokenName string, err error)
 }
 
 // UI serves the pages. Each request works on a copy.
 type UI struct {
 	Sources query.Opener
-	Reader  query.Source // set in the copy
-	path    string       // of the request; set in the copy
 	Auth    Authenticator
 	Errors  rpcerr.Mapper
 
-	// Status returns the cluster status, limited to the parts that the caller may see.
-	Status func(context.Context) *dmtv1.StatusResponse
+	// Status returns the cluster status, limited to the parts that the caller may see. It fails if the clusters
+	// of a gateway deny the caller.
+	Status func(context.Context) (*dmtv1.StatusResponse, error)
 	// Senders returns the outcomes that the caller may see, for one metric name or for all.
 	Senders func(context.Context, *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error)
 	// Usage returns the cost of the names that the caller may see. It is nil on a gateway.
@@ -89,6 +89,12 @@ type UI struct {
 	ClusterID         func() string
 	IsGateway         bool     // MemberID and ClusterID are then unused
 	ClusterNames      []string // of a gateway's clusters
+
+	// These describe a request, and are set only in the copy.
+	Reader     query.Source
+	path       string
+	tokenName  string
+	hasSession bool
 }
 
 // Routes returns the routes of the web UI.
@@ -97,6 +103,12 @@ func (ui *UI) Routes() []route.Route {
 	view := func(pattern string, build pageBuilder) route.Route {
 		return route.Route{Pattern: pattern, Methods: get, Permission: route.Read, Kind: route.Page, Handler: ui.servePage(build), WriteError: ui.writePageError}
 	}
+
+	// Each page has the access rule of the call whose data it shows. For this one, that is Status.
+	cluster := view("/cluster", (*UI).clusterPage)
+	cluster.Permission = route.AnyRole
+	cluster.Diagnostic = true
+
 	return []route.Route{
 		view("/{$}", (*UI).overviewPage),
 		view("/changes", (*UI).changesPage),
@@ -104,12 +116,13 @@ func (ui *UI) Routes() []route.Route {
 		view("/explain", (*UI).explainPage),
 		view("/senders", (*UI).sendersPage),
 		view("/usage", (*UI).usagePage),
-		view("/cluster", (*UI).clusterPage),
-		view("/plot.svg", (*UI).plotPage),
+		cluster,
+		view(plotPath, (*UI).plotPage),
 		// the script is public because the login page loads it too
 		{Pattern: scriptPath, Methods: get, Permission: route.Public, Handler: ui.servePage((*UI).scriptPage)},
-		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogin)},
-		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(serveLogout)},
+		// the login is diagnostic, so that the page of the cluster can be reached in an outage
+		{Pattern: loginPath, Methods: slices.Concat(get, post), Permission: route.Public, Diagnostic: true, Handler: http.HandlerFunc(ui.serveLogin), WriteError: ui.writePageError},
+		{Pattern: logoutPath, Methods: post, Permission: route.Public, Handler: http.HandlerFunc(ui.serveLogout), WriteError: ui.writePageError},
 	}
 }
 
@@ -125,28 +138,50 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 			if err != nil {
 				return nil, err
 			}
-			return build(own, ctx, r.URL.Query())
+
+			form := r.URL.Query()
+			if form.Get("only") == "access" {
+				return own.checkAccess(ctx)
+			}
+			return build(own, ctx, form)
 		})
-		if connect.CodeOf(err) == connect.CodeUnauthenticated { // a gateway learns this only from its clusters
+		if err != nil {
 			ui.writePageError(w, r, ui.Errors.ConnectError(err))
 			return
-		}
-		if err != nil {
-			p = ui.errorPage(err)
 		}
 		querymem.From(ctx).Shrink(int64(cap(p.body)))
 		route.Compress(p)(w, r)
 	}
 }
 
+// checkAccess lets the script of an open page learn whether the caller may still see it, without the cost of the page.
+func (ui *UI) checkAccess(ctx context.Context) (*renderedPage, error) {
+	// A member has checked the caller already. A gateway must ask its clusters.
+	if _, err := ui.Reader.CatchUp(ctx, window.Stale.String(), time.UTC); err != nil {
+		return nil, err
+	}
+	return &renderedPage{http.StatusNoContent, "text/plain", nil}, nil
+}
+
 // partialPaths are the pages that are always allowed to be partial, because operators need them most when
 // a cluster is down.
-var partialPaths = []string{"/", "/changes", "/cluster"}
+var partialPaths = []string{"/", "/changes"}
+
+// copyFor returns a copy of ui that describes a request, but has no Reader.
+func (ui *UI) copyFor(r *http.Request) *UI {
+	cookie := auth.ReadCookie(r, ui.Auth.CookieName())
+
+	own := *ui
+	own.path = r.URL.Path
+	own.hasSession = cookie.Session != ""
+	own.tokenName = cmp.Or(auth.CallerOf(r.Context()).Name, cookie.TokenName)
+	return &own
+}
 
 // forRequest returns a copy of ui with the Reader of a request.
 func (ui *UI) forRequest(ctx context.Context, r *http.Request) (*UI, error) {
-	own, form := *ui, r.URL.Query()
-	own.path = r.URL.Path
+	own := ui.copyFor(r)
+	form := r.URL.Query()
 
 	partial, err := query.ParsePartial(form)
 	usage := query.Request{Partial: partial || slices.Contains(partialPaths, own.path)}
@@ -154,7 +189,7 @@ func (ui *UI) forRequest(ctx context.Context, r *http.Request) (*UI, error) {
 		usage.Selectors = [][]storage.LabelCondition{storageFilter(sel.Name(), conditionsOf(sel), window.Span{}).Labels}
 	}
 	own.Reader = ui.Sources.Open(ctx, usage)
-	return &own, err
+	return own, err
 }
 
 // scriptPage serves all scripts as one file.
@@ -188,28 +223,17 @@ func renderTemplate(name string, data any) (*renderedPage, error) {
 	return &renderedPage{http.StatusOK, "text/html; charset=utf-8", b.Bytes()}, nil
 }
 
-// errorPage returns a plain-text response with the error's message and HTTP status.
-func (ui *UI) errorPage(err error) *renderedPage {
-	err = ui.Errors.Map(err)
-	return &renderedPage{api.HTTPStatus(connect.CodeOf(err)), "text/plain; charset=utf-8", []byte(messageOf(err) + "\n")}
-}
-
-// messageOf returns the message of an error without its Connect code.
-func messageOf(err error) string {
-	if ce, ok := errors.AsType[*connect.Error](err); ok {
-		return ce.Message()
-	}
-	return rpcerr.Message(err)
-}
-
 // layoutView is the template data that all pages share.
 type layoutView struct {
 	Title                    string
 	Refresh                  int
 	Member, Cluster, Version string
 	Zone                     string     // name of the time zone in which the page shows times
-	Tokens                   bool       // the cluster has tokens, so the page offers a logout
+	Root                     string     // relative address of the first page, without the final slash
 	Sections                 []pageLink // of the navigation bar; nil before the login
+	TokenName                string
+	HasSession               bool
+	madeAt                   time.Time // zero unless the page shows data
 
 	IsGateway bool
 	Notices   query.Notices
@@ -217,18 +241,38 @@ type layoutView struct {
 
 func (ui *UI) newLayout(title string) layoutView {
 	v := layoutView{Title: title, Refresh: refreshSeconds, Version: ui.Version, Zone: "UTC", IsGateway: ui.IsGateway}
-	v.Tokens = ui.Auth.HasTokens()
-	v.Sections = ui.sectionLinks()
+	v.Root = "."
+	v.Sections = ui.sectionLinks(v.Root)
+	v.TokenName, v.HasSession = ui.tokenName, ui.hasSession
+	v.madeAt = ui.Sources.Now()
 	if !ui.IsGateway {
 		v.Member, v.Cluster = ui.MemberID, ui.ClusterID()
 	}
 	return v
 }
 
+// NeedsAccessChecks reports whether the page shows data, and refreshes too rarely to notice the end of a session.
+func (v layoutView) NeedsAccessChecks() bool {
+	return !v.madeAt.IsZero() && v.Refresh != refreshSeconds
+}
+
+// AsOf returns the time of the data if the page refreshes rarely or never, and otherwise "".
+func (v layoutView) AsOf() (string, error) {
+	if v.madeAt.IsZero() || v.Refresh > 0 && v.Refresh <= maxRefreshSeconds {
+		return "", nil
+	}
+
+	zone, err := api.LoadZone(v.Zone)
+	if err != nil {
+		return "", err
+	}
+	return formatPageTime(v.madeAt.Unix(), zone), nil
+}
+
 // sectionLinks returns the links of the navigation bar.
-func (ui *UI) sectionLinks() []pageLink {
+func (ui *UI) sectionLinks(root string) []pageLink {
 	link := func(text string, paths ...string) pageLink {
-		return pageLink{text, "." + paths[0], slices.Contains(paths, ui.path)}
+		return pageLink{text, root + paths[0], slices.Contains(paths, ui.path)}
 	}
 
 	links := []pageLink{link("Metrics", "/", "/metric", "/explain"), link("Changes", "/changes"), link("Senders", "/senders")}

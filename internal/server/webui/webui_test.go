@@ -20,7 +20,8 @@ import (
 
 type noTokens struct{ Authenticator }
 
-func (noTokens) HasTokens() bool { return false }
+func (noTokens) HasTokens() bool    { return false }
+func (noTokens) CookieName() string { return "session" }
 
 // pageGetter requests a page.
 type pageGetter func(target string) (status int, body string)
@@ -33,8 +34,8 @@ func serveUI(t *testing.T, options ...func(*UI)) (*raftfsm.Node, pageGetter) {
 	ui := &UI{
 		Sources: query.NewReader(node, forwarder, nodetest.NoOutcomes{}, func(window.Read, int, time.Duration) {}),
 		Auth:    noTokens{}, Errors: nodetest.Errors, ClusterID: node.ClusterID,
-		Status: func(context.Context) *dmtv1.StatusResponse {
-			return &dmtv1.StatusResponse{Alarms: []string{"disk_full"}}
+		Status: func(context.Context) (*dmtv1.StatusResponse, error) {
+			return &dmtv1.StatusResponse{Alarms: []string{"disk_full"}}, nil
 		},
 	}
 	for _, apply := range options {
@@ -70,6 +71,17 @@ func TestUI_RendersAndEscapes(t *testing.T) {
 		f("/metric?metric=<blink>", 400, "metric: ")
 		f("/plot.svg?metric=lat{*}", 200, "<svg")
 		f("/login?to=<blink>", 200, `name="token"`)
+	})
+}
+
+func TestPage_StatesItsTimeUnlessItRefreshes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		node, get := serveUI(t)
+		nodetest.Add(t, node, "lat", "web-1", 5)
+
+		wantPage(t, get, "/metric?metric=lat", "!As of", `data-check-access="false"`)
+		wantPage(t, get, "/explain?metric=lat&tz=Asia/Tokyo", "As of 2000-01-01 09:00:", "does not refresh itself", `data-check-access="true"`)
+		wantPage(t, get, "/login", "!As of", `data-check-access="false"`)
 	})
 }
 

@@ -230,8 +230,10 @@ func (x *IdentifyRequest) GetWithStatus() bool {
 type IdentifyResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty until the member has joined a cluster.
-	ClusterId     string          `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Status        *StatusResponse `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
+	ClusterId string          `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Status    *StatusResponse `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
+	// The name of the caller's token, if it has one.
+	TokenName     string `protobuf:"bytes,3,opt,name=token_name,json=tokenName,proto3" json:"token_name,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -278,6 +280,13 @@ func (x *IdentifyResponse) GetStatus() *StatusResponse {
 		return x.Status
 	}
 	return nil
+}
+
+func (x *IdentifyResponse) GetTokenName() string {
+	if x != nil {
+		return x.TokenName
+	}
+	return ""
 }
 
 type BeginRequest struct {
@@ -2007,11 +2016,13 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"Permission\x12\f\n" +
 	"\bANY_ROLE\x10\x00\x12\v\n" +
 	"\aMONITOR\x10\x01\x12\t\n" +
-	"\x05ADMIN\x10\x02\"a\n" +
+	"\x05ADMIN\x10\x02\"\x80\x01\n" +
 	"\x10IdentifyResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12.\n" +
-	"\x06status\x18\x02 \x01(\v2\x16.dmt.v1.StatusResponseR\x06status\"y\n" +
+	"\x06status\x18\x02 \x01(\v2\x16.dmt.v1.StatusResponseR\x06status\x12\x1d\n" +
+	"\n" +
+	"token_name\x18\x03 \x01(\tR\ttokenName\"y\n" +
 	"\fBeginRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12 \n" +

@@ -4,50 +4,97 @@
 'use strict';
 
 const requestTimeoutMs = 20_000; // longer than the server's timeout for a page
+const retrySeconds = 3; // after a failed request that the user has made
+const checkSeconds = 10; // between checks of the access, and after a failed request for the changes
 const main = document.querySelector('main');
 const notice = document.getElementById('notice');
+const loading = document.getElementById('loading');
 let pendingRequest = null; // AbortController of the current request; a newer request aborts it
+let wantedPage = null; // { address, mode } that the user has chosen, until it is shown
 let refreshTimer = 0;
-let editedInput = null; // input that the user has edited since the last request
+let editedInput = null; // input that the user has edited since choosing that page
 
-// loadPage fetches a page with the current path and updates the document to match it. mode is
-// 'push' or 'replace' to change the history, 'back' after history navigation, or 'stay' to
-// refresh the current page.
-async function loadPage(address, mode) {
+// loadPage shows a page with the current path, and retries until it has. mode is 'push' or 'replace'
+// to change the history, or 'back' after history navigation.
+function loadPage(address, mode) {
+  wantedPage = { address: new URL(address, location.href).href, mode };
+  editedInput = null;
+  refresh();
+}
+
+// refresh requests the wanted page, or else the current one.
+async function refresh() {
+  const { address, mode } = wantedPage ?? { address: location.href, mode: 'stay' };
   clearTimeout(refreshTimer);
   pendingRequest?.abort();
-  editedInput = null;
   const request = pendingRequest = new AbortController();
-  const timeoutTimer = setTimeout(() => request.abort(), requestTimeoutMs);
+
+  // A quick response should not flicker, and nobody waits for a refresh.
+  const loadingTimer = setTimeout(() => { loading.textContent = 'Loading…'; }, mode === 'stay' ? 5000 : 200);
   try {
-    const response = await fetch(withFiguresTime(address, mode), { signal: request.signal });
-    const text = await response.text();
-    const html = response.headers.get('Content-Type')?.startsWith('text/html');
-    if (html && new URL(response.url).pathname !== location.pathname) {
-      location.assign(response.url); // redirected to the login page
-      return;
-    }
-    const page = new DOMParser().parseFromString(text, 'text/html');
-    if (!html || (mode === 'stay' && !response.ok)) throw new Error((page.querySelector('main > .bad') ?? page.body).textContent.slice(0, 300));
-    if (mode === 'push') history.pushState(null, '', address);
-    if (mode === 'replace') history.replaceState(null, '', address);
-    document.title = page.title;
-    Object.assign(main.dataset, page.querySelector('main').dataset);
-    updateChildren(main, prepareCharts(page.querySelector('main')));
-    if (!dragStart?.area.isConnected) dragStart = null;
+    const { page, response } = await fetchPage(withFiguresTime(address, mode), request.signal);
+    if (pendingRequest !== request) return;
+    if (!page) return address === location.href ? location.reload() : location.assign(address);
+
+    // In an outage the previous data is worth more than an error. After a denial it must go.
+    const isOutage = response.status >= 500 || response.status === 429;
+    if (mode === 'stay' && isOutage && !main.querySelector('#error')) throw new Error(page.querySelector('main > .bad, #changes > .bad')?.textContent);
+
+    wantedPage = null;
     notice.textContent = '';
-    updateTooltip();
+    showPage(page, address, mode);
   } catch (err) {
     if (pendingRequest !== request) return;
-    const reason = err instanceof TypeError || err.name === 'AbortError' ? 'this member is not responding' : err.message.trim();
-    notice.textContent = `Not up to date: ${reason}. Retrying.`;
+    const subject = mode === 'stay' ? 'Not up to date' : 'Your choice is not shown yet';
+    notice.textContent = `${subject}. ${err.message.replace(/\.?\s*$/, '.')} Retrying.`;
   } finally {
-    clearTimeout(timeoutTimer);
+    clearTimeout(loadingTimer);
     if (pendingRequest === request) {
       pendingRequest = null;
+      loading.textContent = '';
       scheduleRefresh();
     }
   }
+}
+
+// fetchPage returns a response and its document. There is no document if the server redirects, as
+// to a login, which the browser must follow itself. It throws an error with a sentence for the user
+// if no page arrives.
+async function fetchPage(address, signal) {
+  const signals = [signal, AbortSignal.timeout(requestTimeoutMs)].filter(Boolean);
+  let response, text;
+  try {
+    response = await fetch(address, { redirect: 'manual', signal: AbortSignal.any(signals) });
+    text = await response.text();
+  } catch {
+    throw new Error('The server is not responding.');
+  }
+  if (response.type === 'opaqueredirect') return { response };
+
+  const page = new DOMParser().parseFromString(text, 'text/html');
+  if (!page.querySelector('main[data-refresh]')) throw new Error(`The response is no page, and has the status ${response.status}.`);
+  return { page, response };
+}
+
+// showPage makes the document match a page.
+function showPage(page, address, mode) {
+  const isChoice = mode === 'push' || mode === 'back';
+  if (mode === 'push' && address !== location.href) history.pushState(null, '', address);
+  if (mode === 'replace') history.replaceState(null, '', address);
+  if (mode === 'push' && page.title !== document.title) scrollTo(0, 0); // the page has another subject
+
+  document.title = page.title;
+  Object.assign(main.dataset, page.querySelector('main').dataset);
+  updateChildren(main, prepareCharts(page.querySelector('main')));
+
+  // Text that was typed but not sent is no part of this page.
+  for (const input of isChoice ? main.querySelectorAll('input') : []) {
+    if (input !== editedInput) input.value = input.defaultValue;
+  }
+
+  if (!dragStart?.area.isConnected) dragStart = null;
+  updateTooltip();
+  startChanges();
 }
 
 // withFiguresTime tells the first page how long it may compute figures. A keystroke must be quick.
@@ -63,8 +110,19 @@ function withFiguresTime(address, mode) {
 function scheduleRefresh() {
   clearTimeout(refreshTimer);
   const lacksFigures = main.querySelector('[data-incomplete]') && !notice.textContent;
-  const seconds = lacksFigures ? 0.5 : Number(main.dataset.refresh);
-  if (seconds > 0) refreshTimer = setTimeout(() => document.hidden || dragStart ? scheduleRefresh() : loadPage(location.href, 'stay'), seconds * 1000);
+  const seconds = wantedPage ? retrySeconds : lacksFigures ? 0.5 : Number(main.dataset.refresh);
+  if (seconds > 0) refreshTimer = setTimeout(() => document.hidden || dragStart ? scheduleRefresh() : refresh(), seconds * 1000);
+}
+
+// checkAccess leaves a page that refreshes rarely or never, once its session or token has ended.
+async function checkAccess() {
+  if (document.hidden || main.dataset.checkAccess !== 'true') return;
+  const address = new URL(location.href);
+  address.searchParams.set('only', 'access');
+
+  // An outage ends no session, and the page states the time of its data.
+  const response = await fetch(address, { redirect: 'manual', signal: AbortSignal.timeout(checkSeconds * 1000) }).catch(() => null);
+  if (response?.type === 'opaqueredirect' || [401, 403].includes(response?.status)) location.reload();
 }
 
 // updateChildren makes the children of parent equal to those of source. It updates nodes in
@@ -120,8 +178,7 @@ function updateNode(old, source) {
 // The changes on the first page. Finding them can take seconds, so they have their own request and
 // their own timer, which no search or refresh affects.
 
-const changesPanel = main.querySelector('#changes[data-source]');
-const changesRetrySeconds = 120;
+let changesPanel = null;
 const changesHeightKey = `dmt changes ${location.pathname} ${innerWidth}`;
 
 // tabStorage returns the session storage, or a substitute if the browser forbids its use.
@@ -133,32 +190,35 @@ function tabStorage() {
   }
 }
 
-// startChanges reserves the height that the list had last, so that the metrics below do not move when
-// it arrives.
+// startChanges fills a panel that is new in the document. It reserves the height that the list had
+// last, so that the metrics below do not move when it arrives.
 function startChanges() {
-  changesPanel.style.minHeight = tabStorage()[changesHeightKey] ?? '';
-  changesPanel.firstElementChild.textContent = 'Searching…';
-  loadChanges();
+  const panel = main.querySelector('#changes[data-source]');
+  if (!panel || panel === changesPanel) return;
+  changesPanel = panel;
+  panel.style.minHeight = tabStorage()[changesHeightKey] ?? '';
+  panel.firstElementChild.textContent = 'Searching…';
+  loadChanges(panel);
 }
 
 // loadChanges copies the list from the page of changes, and repeats that as often as that page would
 // refresh itself. A hidden tab waits until it is visible.
-async function loadChanges() {
-  if (document.hidden) return document.addEventListener('visibilitychange', loadChanges, { once: true });
+async function loadChanges(panel) {
+  if (!panel.isConnected) return;
+  if (document.hidden) return document.addEventListener('visibilitychange', () => loadChanges(panel), { once: true });
 
-  let seconds = changesRetrySeconds;
+  let seconds = checkSeconds;
   try {
-    const response = await fetch(changesPanel.dataset.source, { signal: AbortSignal.timeout(requestTimeoutMs) });
-    const page = new DOMParser().parseFromString(await response.text(), 'text/html');
-    updateChildren(changesPanel, page.getElementById('changes'));
+    const { page } = await fetchPage(panel.dataset.source);
+    updateChildren(panel, page.getElementById('changes'));
     seconds = Number(page.querySelector('main').dataset.refresh) || seconds;
   } catch {
-    changesPanel.innerHTML = '<p class="bad">The changes could not be loaded. <a href="./changes">Try again</a></p>';
+    panel.innerHTML = '<p class="bad">The <a href="./changes">changes</a> could not be loaded. Retrying.</p>';
   }
 
-  changesPanel.style.minHeight = '';
-  tabStorage()[changesHeightKey] = `${changesPanel.getBoundingClientRect().height}px`;
-  setTimeout(loadChanges, seconds * 1000);
+  panel.style.minHeight = '';
+  tabStorage()[changesHeightKey] = `${panel.getBoundingClientRect().height}px`;
+  setTimeout(loadChanges, seconds * 1000, panel);
 }
 
 // Links and forms. They lead to the same URLs with and without this script.
@@ -212,7 +272,11 @@ main.addEventListener('input', (event) => {
 });
 
 addEventListener('popstate', () => loadPage(location.href, 'back'));
-document.addEventListener('visibilitychange', () => document.hidden || main.dataset.refresh === '0' || loadPage(location.href, 'stay'));
+document.addEventListener('visibilitychange', () => {
+  checkAccess();
+  if (!document.hidden && !pendingRequest && (wantedPage || main.dataset.refresh !== '0')) refresh();
+});
 
+setInterval(checkAccess, checkSeconds * 1000);
 scheduleRefresh();
-if (changesPanel) startChanges();
+startChanges();
