@@ -268,7 +268,7 @@ func TestPages_ABrowserAlwaysGetsOne(t *testing.T) {
 		gateway := startGateway(t, nil, c).Addr()
 		v := newVisitor(t)
 
-		v.open(c.Addr(0), "/clusters", http.StatusNotFound, "there is no page", `href="./usage"`, `data-refresh="0"`)
+		v.open(c.Addr(0), "/clusters", http.StatusNotFound, "its address is unknown", `href="./usage"`, `data-refresh="0"`)
 		v.open(c.Addr(0), "/metric/a%2Fb/c", http.StatusNotFound, `href="./../../cluster"`)
 		v.open(c.Addr(0), "/logout", http.StatusNotFound, "accepts only POST", `href="./cluster"`)
 		v.open(c.Addr(0), "/plot.svg?metric=a&last=x", http.StatusBadRequest, "last: ", `href="./cluster"`)

@@ -74,7 +74,7 @@ func (ui *UI) writePageError(w http.ResponseWriter, r *http.Request, err *connec
 
 // ServeNotFound responds to a browser that has opened an address without a page. The advice may be empty.
 func (ui *UI) ServeNotFound(w http.ResponseWriter, r *http.Request, advice string) {
-	ui.writeErrorView(w, r, http.StatusNotFound, errorView{Problem: cmp.Or(advice, "there is no page at this address")})
+	ui.writeErrorView(w, r, http.StatusNotFound, errorView{Problem: cmp.Or(advice, "its address is unknown")})
 }
 
 func (ui *UI) writeErrorView(w http.ResponseWriter, r *http.Request, status int, v errorView) {
