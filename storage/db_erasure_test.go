@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
+	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -543,7 +544,7 @@ func TestErasure_UsageListsNoPlaceholder(t *testing.T) {
 	db.delete("secret{*}")
 	db.sweep(nil)
 
-	report, err := db.Usage(ctx, func(string) bool { return true }, 100)
+	report, err := db.Usage(ctx, usage.Options{IsSelected: allNames, MaxNames: 100})
 	if err != nil || len(report.Names) != 1 || report.Names[0].Name != "lat" {
 		t.Errorf("Usage = %+v, %v, want only lat", report.Names, err)
 	}

@@ -186,20 +186,20 @@ func (db *DB) BucketEdges(ctx context.Context, f Filter, fn func(s Series, edges
 	return ctx.Err()
 }
 
-// Usage returns the cost of the metric names that isSelected accepts, at most limit of them. It ignores
+// Usage returns the cost of the metric names that the options select. It ignores
 // VisibleNames. It reads a bounded sample of the file, writes nothing, and waits for no flush
 // or delete. Unflushed values have no bytes yet.
-func (db *DB) Usage(ctx context.Context, isSelected func(name string) bool, limit int) (usage.Report, error) {
-	return db.sampleUsage(ctx, isSelected, limit, defaultUsageBudget)
+func (db *DB) Usage(ctx context.Context, o usage.Options) (usage.Report, error) {
+	return db.sampleUsage(ctx, o, defaultUsageBudget)
 }
 
-func (db *DB) sampleUsage(ctx context.Context, isSelected func(string) bool, limit int, budget usageBudget) (r usage.Report, _ error) {
+func (db *DB) sampleUsage(ctx context.Context, o usage.Options, budget usageBudget) (r usage.Report, _ error) {
 	err := db.readCatalogue(ctx, func(v *view) (err error) {
 		db.mu.RLock()
 		table := db.marks
 		db.mu.RUnlock()
 
-		r, err = v.reportUsage(ctx, table, isSelected, limit, budget)
+		r, err = v.reportUsage(ctx, table, db.shares, o, budget)
 		return err
 	})
 	return r, err

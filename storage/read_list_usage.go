@@ -16,36 +16,49 @@ import (
 
 // reportUsage implements DB.Usage. v.headLock guards the table.
 func (v *view) reportUsage(
-	ctx context.Context, table *marks.Table, isSelected func(string) bool, limit int, budget usageBudget,
+	ctx context.Context, table *marks.Table, shares shareIndex, o usage.Options, budget usageBudget,
 ) (r usage.Report, _ error) {
 	names, err := v.listUsedNames(table)
 	if err != nil {
 		return usage.Report{}, err
 	}
-	r.UnnamedStreams = names.countStreams(v.appliedState.clockMs)
-	if r.Forecast, err = names.measureBytes(ctx, budget); err != nil {
-		return usage.Report{}, err
-	}
-
-	for name, n := range names.byName {
-		isErased := name == "" || strings.HasPrefix(name, rows.ShadowMark) // a placeholder without its first mark
-		if !isErased && isSelected(name) {
-			r.Names = append(r.Names, usage.Name{
-				Name: name, Bytes: int64(math.Round(n.bytes)), GrowthBytes: int64(math.Round(n.growthBytes)), Streams: n.streams,
-			})
-		}
-	}
-	slices.SortFunc(r.Names, func(a, b usage.Name) int {
-		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), strings.Compare(a.Name, b.Name))
-	})
-	r.NameCount = len(r.Names)
-	r.Names = r.Names[:min(limit, len(r.Names))]
-
-	for i := range r.Names {
-		if err := v.describeLabelSets(ctx, &r.Names[i], budget.chunks); err != nil {
+	r.UnnamedStreams = names.countStreams(v.appliedState.clockMs, o.LeaderStreams)
+	if !o.CountsOnly {
+		if r.Forecast, err = names.measureBytes(ctx, budget); err != nil {
 			return usage.Report{}, err
 		}
 	}
+
+	for name, used := range names.byName {
+		if name == "" || strings.HasPrefix(name, rows.ShadowMark) { // erased: a placeholder without its first mark
+			continue
+		}
+
+		n := usage.Name{Name: name, Bytes: int64(math.Round(used.bytes))}
+		if usage.Order("bytes").Compare(n, r.Largest) < 0 {
+			r.Largest = n
+		}
+		if o.IsSelected != nil && o.IsSelected(name) {
+			n.GrowthBytes = int64(math.Round(used.growthBytes))
+			n.Counts = shares.liveCounts(name)
+			n.Streams = used.streams
+			r.Names = append(r.Names, n)
+		}
+	}
+	r.NameCount = len(r.Names)
+
+	// Label sets are slow to read, so drop the other names first if the order allows it.
+	if !o.Order.NeedsLabelSets() {
+		r.Names = o.Choose(r.Names)
+	}
+	if !o.CountsOnly {
+		for i := range r.Names {
+			if err := v.describeLabelSets(ctx, &r.Names[i], budget.chunks); err != nil {
+				return usage.Report{}, err
+			}
+		}
+	}
+	r.Names = o.Choose(r.Names)
 	return r, nil
 }
 
@@ -108,7 +121,7 @@ func (u *usedNames) nameOfStream(origin marks.Origin) *usedName {
 }
 
 // countStreams counts the live streams of each name, and returns the number of the others.
-func (u *usedNames) countStreams(clockMs int64) (unnamed int) {
+func (u *usedNames) countStreams(clockMs int64, leaderStreams map[string]uint64) (unnamed int) {
 	u.marks.EachLiveStream(u.view.headLock, clockMs, func(origin marks.Origin) {
 		if n := u.nameOfStream(origin); n != nil {
 			n.streams++
@@ -116,10 +129,17 @@ func (u *usedNames) countStreams(clockMs int64) (unnamed int) {
 			unnamed++
 		}
 	})
+
+	for name, streams := range leaderStreams {
+		if n := u.byName[name]; n != nil && int(streams) > n.streams {
+			unnamed = max(0, unnamed-(int(streams)-n.streams))
+			n.streams = int(streams)
+		}
+	}
 	return unnamed
 }
 
-// describeLabelSets fills in the numbers of label sets and series of a name, and its top label. It reads
+// describeLabelSets fills in the number of past label sets of a name, and its top label. It reads
 // at most maxChunks chunks of the archive.
 func (v *view) describeLabelSets(ctx context.Context, n *usage.Name, maxChunks int) error {
 	if err := v.checkAborted(ctx); err != nil {
@@ -135,19 +155,10 @@ func (v *view) describeLabelSets(ctx context.Context, n *usage.Name, maxChunks i
 	}
 
 	live := new(rows.NodeSet)
-	liveFrom := AliveFrom(v.appliedState.clockMs / 1000)
 	for position := range r.resident.count() {
 		live.Add(uint32(position))
 	}
-	v.catalogue.keepWhere(live, func(position uint32) bool {
-		s := &r.resident.metrics[position].recentSeries
-		isLive := s.seriesCount > 0 && s.lastValueOrReportAt >= liveFrom
-		if isLive {
-			n.LiveSeries += s.seriesCount
-		}
-		return isLive
-	})
-	n.LiveLabelSets = live.Count
+	v.catalogue.keepWhere(live, func(position uint32) bool { return r.resident.metrics[position].recentSeries.seriesCount > 0 })
 	n.PastLabelSets = r.resident.count() - live.Count + archivedCount
 
 	// Past pods would always outnumber the values of a label that explodes now.

@@ -130,7 +130,7 @@ func (f *usageFleet) restart() {
 
 func (f *usageFleet) report(budget usageBudget) usage.Report {
 	f.t.Helper()
-	r, err := f.db.sampleUsage(ctx, allNames, math.MaxInt, budget)
+	r, err := f.db.sampleUsage(ctx, usage.Options{IsSelected: allNames, MaxNames: math.MaxInt}, budget)
 	if err != nil {
 		f.t.Fatalf("Usage: %v", err)
 	}
@@ -326,14 +326,14 @@ func TestUsage_SelectsAndSortsNames(t *testing.T) {
 	}
 	f.run(30, loads...)
 
-	r, err := f.db.Usage(ctx, func(name string) bool { return strings.HasPrefix(name, "a_") }, 2)
+	r, err := f.db.Usage(ctx, usage.Options{IsSelected: func(name string) bool { return strings.HasPrefix(name, "a_") }, MaxNames: 2})
 	if err != nil || r.NameCount != 3 || len(r.Names) != 2 || r.Names[0].Name != "a_3" || r.Names[1].Name != "a_2" {
 		t.Errorf("Usage(a_*, 2) = %+v, %v, want a_3 and a_2 of three names", r, err)
 	}
 
 	cancelled, cancel := context.WithCancel(ctx)
 	cancel()
-	if _, err := f.db.Usage(cancelled, allNames, 0); !errors.Is(err, context.Canceled) {
+	if _, err := f.db.Usage(cancelled, usage.Options{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("Usage with a cancelled context = %v, want its error", err)
 	}
 }
@@ -371,7 +371,7 @@ func TestUsage_CountsLiveAndPastLabelSets(t *testing.T) {
 	backfill.Start -= day
 	returning := f.delta(fmt.Sprintf(`lat{pod="%d-0",route="/0"}`, firstDay), "node-0", 1)
 	f.apply(marked(0, 0, Marked{Deltas: []Delta{backfill, returning}}))
-	check("with a backfill and an unflushed recall", "7 live, 1600 past, 13 series, route (6)")
+	check("with a backfill and an unflushed recall", "8 live, 1599 past, 14 series, route (7)")
 
 	f.skipToNextDay()
 	f.settle()

@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
+	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -34,6 +35,20 @@ func (s shareIndex) Sizes(k share.Kind, name string, source share.Source) share.
 		sizes.Source = x.openSeriesCounts.ofNode(node)
 	}
 	return sizes
+}
+
+// liveCounts returns the live items of a name, apart from its streams.
+func (s shareIndex) liveCounts(name string) usage.Counts {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+
+	tree := &s.machine.catalogue.recentSeries.shares
+	id := tree.Find(name)
+	return usage.Counts{
+		LiveLabelSets: tree.Size(share.LiveMetrics, id),
+		LiveSeries:    tree.Size(share.LiveSeries, id),
+		OwnNodes:      tree.Size(share.LiveNodes, id),
+	}
 }
 
 func (s shareIndex) Largest(k share.Kind) share.Largest {

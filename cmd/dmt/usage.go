@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -13,12 +14,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/usageview"
 )
 
 type usageArgs struct {
 	cli.RequestFlags
 	pattern string
+	sort    string
 	limit   int
 }
 
@@ -26,16 +30,17 @@ func newUsageCmd(s cli.Streams) *cobra.Command {
 	a := &usageArgs{}
 	cmd := &cobra.Command{
 		Use:   "usage [PATTERN]",
-		Short: "Show which names use the disk, and when it will be full",
-		Long: `Usage lists the metric names that take the most space on one member, and forecasts when
-that member's disk will be full. It also works while writes are rejected. PATTERN selects
-names, with *, ? and [a-z].
+		Short: "Show which names use the disk and the limits, and when the disk will be full",
+		Long: `Usage lists the metric names with the largest share of one member's disk or of any
+cardinality limit, shows the use of each limit, and forecasts when the disk will be full.
+It also works while writes are rejected. PATTERN selects names, with *, ? and [a-z].
 
 Bytes are estimated from a sample of the state file, and lack the values of the last few
 minutes. Daily growth is the expected change in the next 24 hours, after expiry. A label
-set or series is live if it has reported in the last hour. Streams are those of remote
-write, and on the leader also of OTLP. The top label is the one with the most values.`,
-		Example: "  dmt usage\n  dmt usage 'http_*' --limit 100\n  dmt usage --json",
+set or series is live if it was written in the last hour. Each node counts once, as an own
+node of the name of its first live series. Streams are those of OTLP and remote write. The
+top label is the one with the most values.`,
+		Example: "  dmt usage\n  dmt usage 'http_*' --limit 100\n  dmt usage --sort live_series\n  dmt usage --json",
 		Args:    cli.AtMost("PATTERN"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -47,21 +52,29 @@ write, and on the leader also of OTLP. The top label is the one with the most va
 			if a.limit < 1 || a.limit > api.MaxUsageNames {
 				return cli.Usagef("--limit must be between 1 and %d", api.MaxUsageNames)
 			}
+			if !usage.Order(a.sort).IsValid() {
+				return cli.Usagef("--sort must be one of %s", strings.Join(usage.Columns, ", "))
+			}
 			return runUsage(cmd.Context(), s, a)
 		},
 	}
 	cmd.Flags().IntVar(&a.limit, "limit", api.DefaultUsageNames, "maximum `number` of names")
+	cmd.Flags().StringVar(&a.sort, "sort", "",
+		"choose and sort the names by this `column`, in reverse after a minus sign: "+strings.Join(usage.Columns, ", "))
 	a.Flags(cmd)
 	return cmd
 }
 
 func runUsage(ctx context.Context, s cli.Streams, a *usageArgs) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		res, err := clienthook.Of(c).Usage(ctx, a.pattern, uint32(a.limit))
+		res, err := clienthook.Of(c).Usage(ctx, a.pattern, a.sort, uint32(a.limit))
 		if err != nil {
 			return err
 		}
 		report := usageview.New(res)
+		if a.pattern != "" {
+			report.KeepNearLimits()
+		}
 
 		if a.Format == "table" {
 			err = writeUsageText(s.Out, report)
@@ -79,11 +92,11 @@ func runUsage(ctx context.Context, s cli.Streams, a *usageArgs) error {
 	})
 }
 
-// writeUsageText writes the names, and then the state of the disk.
+// writeUsageText writes the names, the state of the disk, and the limits.
 func writeUsageText(w io.Writer, report usageview.Report) error {
-	t := cli.Table{Header: []string{"name", "bytes", "daily_growth", "live_sets", "past_sets", "live_series", "streams", "top_label"}}
+	t := cli.Table{Header: usage.Columns}
 	for _, r := range report.Rows {
-		t.Add(r.Name, r.Bytes, r.DailyGrowth, r.LiveLabelSets, r.PastLabelSets, r.LiveSeries, r.Streams, r.TopLabel)
+		t.Add(r.Name, r.Bytes, r.DailyGrowth, r.LiveLabelSets, r.PastLabelSets, r.LiveSeries, r.OwnNodes, r.Streams, r.TopLabel)
 	}
 	if err := t.WriteText(w); err != nil || report.Disk == "" {
 		return err
@@ -93,15 +106,26 @@ func writeUsageText(w io.Writer, report usageview.Report) error {
 	if len(report.Rows) > 0 {
 		lines = append([]string{""}, lines...)
 	}
-	_, err := fmt.Fprintln(w, strings.Join(lines, "\n"))
-	return err
+	if len(report.Limits) > 0 {
+		lines = append(lines, "")
+	}
+	if _, err := fmt.Fprintln(w, strings.Join(lines, "\n")); err != nil {
+		return err
+	}
+
+	limits := cli.Table{Header: []string{"limit", "used", "maximum", "share", "largest_user"}}
+	for _, l := range report.Limits {
+		users := lists.Map(l.Users, func(u usageview.User) string { return fmt.Sprintf("%s (%s)", u.Pattern, u.Used) })
+		limits.Add(l.Name, l.Used, l.Maximum, l.Share, cmp.Or(strings.Join(users, ", "), "-"))
+	}
+	return limits.WriteText(w)
 }
 
 // listNotes returns the remarks on a report, and the next step.
 func (a *usageArgs) listNotes(report usageview.Report) []string {
 	notes := report.Notes
 	if report.Omitted > 0 {
-		notes = append(notes, fmt.Sprintf("Smaller names that are not shown: %d. Raise --limit, or pass a PATTERN.", report.Omitted))
+		notes = append(notes, fmt.Sprintf("Names that are not shown: %d. Raise --limit, or pass a PATTERN or --sort.", report.Omitted))
 	}
 
 	switch {
@@ -119,14 +143,18 @@ func (a *usageArgs) listNotes(report usageview.Report) []string {
 func usageCSVTable(res *dmtv1.UsageResponse) cli.Table {
 	t := cli.Table{Header: []string{
 		"name", "bytes", "daily_growth_bytes", "live_label_sets", "past_label_sets", "live_series", "streams", "top_label", "top_label_values",
+		"own_nodes",
 	}}
 	for _, n := range res.GetNames() {
-		growth := ""
+		var growth, nodes string
+		if n.OwnNodes != nil {
+			nodes = fmt.Sprint(n.GetOwnNodes())
+		}
 		if n.DailyGrowthBytes != nil {
 			growth = fmt.Sprint(n.GetDailyGrowthBytes())
 		}
 		t.Add(n.GetName(), fmt.Sprint(n.GetBytes()), growth, fmt.Sprint(n.GetLiveLabelSets()), fmt.Sprint(n.GetPastLabelSets()),
-			fmt.Sprint(n.GetLiveSeries()), fmt.Sprint(n.GetStreams()), n.GetTopLabel(), fmt.Sprint(n.GetTopLabelValues()))
+			fmt.Sprint(n.GetLiveSeries()), fmt.Sprint(n.GetStreams()), n.GetTopLabel(), fmt.Sprint(n.GetTopLabelValues()), nodes)
 	}
 	return t
 }

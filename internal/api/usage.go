@@ -13,3 +13,6 @@ const (
 	DefaultUsageNames = 20
 	MaxUsageNames     = 10_000
 )
+
+// IsNearLimit reports whether 80 % of a limit are used, which raises the alarm of a cardinality limit.
+func IsNearLimit(used, limit int64) bool { return used >= limit-limit/5 }

@@ -32,7 +32,7 @@ func (s *Server) refreshForecasts() {
 		case <-s.forecasts.wanted:
 		}
 
-		report, err := s.raftNode.Store().Usage(ctx, func(string) bool { return false }, 0)
+		report, err := s.raftNode.Store().Usage(ctx, usage.Options{})
 		if err != nil && ctx.Err() == nil && !errors.Is(err, storage.ErrNotInitialised) {
 			s.log.Warn("cannot forecast the disk usage", "error", err)
 		}

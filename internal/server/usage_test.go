@@ -53,7 +53,7 @@ func TestUsage_CountsTheStreamsOfRemoteWrite(t *testing.T) {
 			t.Fatalf("Usage = %+v, %v, want two names", u, err)
 		}
 		got := u.Names[0]
-		want := client.NameUsage{Name: "classic", Bytes: got.Bytes, LiveLabelSets: 1, LiveSeries: 3, Streams: 3, TopLabel: "route", TopLabelValues: 1}
+		want := client.NameUsage{Name: "classic", Bytes: got.Bytes, LiveLabelSets: 1, LiveSeries: 3, OwnNodes: got.OwnNodes, Streams: 3, TopLabel: "route", TopLabelValues: 1}
 		if got != want || got.Bytes == 0 || u.Names[1].Streams != 1 {
 			t.Errorf("Usage lists %+v, want %+v and one stream of native", u.Names, want)
 		}
@@ -112,6 +112,9 @@ func TestUsage_LimitedTokenSeesOnlyItsNames(t *testing.T) {
 			if got := fmt.Sprint(len(res.GetNames()), res.GetNameCount(), res.GetMember() != nil); got != want {
 				t.Errorf("Usage for %v = %v, want names, their count and a member: %s", token, res, want)
 			}
+			if hasLimits := len(res.GetLimits()) > 0; hasLimits != (res.GetMember() != nil) {
+				t.Errorf("Usage for %v = %v, want the limits only together with the member", token, res)
+			}
 
 			req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, caller.baseURL+"/usage", nil)
 			if err != nil {
@@ -123,7 +126,7 @@ func TestUsage_LimitedTokenSeesOnlyItsNames(t *testing.T) {
 			}
 			defer response.Body.Close()
 			page, err := io.ReadAll(response.Body)
-			if seesOthers := regexp.MustCompile("salary|grade|state file").Match(page); err != nil || seesOthers != (res.GetMember() != nil) {
+			if seesOthers := regexp.MustCompile("salary|grade|state file|--max-").Match(page); err != nil || seesOthers != (res.GetMember() != nil) {
 				t.Errorf("GET /usage for %v = %s, %v, want the same view as the RPC", token, page, err)
 			}
 		}

@@ -218,6 +218,14 @@ func (t *Tree) Name(id ID) string {
 	return t.groups[id].text
 }
 
+// Size returns the number of items of the name with an ID, which may be 0.
+func (t *Tree) Size(k Kind, id ID) int {
+	if id == 0 {
+		return 0
+	}
+	return int(t.groups[id].sizes[k])
+}
+
 // Total returns the number of items of all names.
 func (t *Tree) Total(k Kind) int {
 	if t.groups == nil {
@@ -260,16 +268,9 @@ func (t *Tree) insertGroup(key groupKey, parent ID) ID {
 
 // Sizes returns the sizes of a name and of its prefixes.
 func (t *Tree) Sizes(k Kind, name string) Sizes {
-	sizeOf := func(key groupKey) int {
-		if id := t.ids[key]; id != 0 {
-			return int(t.groups[id].sizes[k])
-		}
-		return 0
-	}
-
-	s := Sizes{Name: sizeOf(groupKey{text: name})}
+	s := Sizes{Name: t.Size(k, t.Find(name))}
 	for depth, prefix := range Prefixes(name) {
-		s.Prefixes[depth] = sizeOf(groupKey{prefix, true})
+		s.Prefixes[depth] = t.Size(k, t.ids[groupKey{prefix, true}])
 	}
 	return s
 }

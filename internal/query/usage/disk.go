@@ -20,19 +20,28 @@ type Disk struct {
 // Never is the result of TimeUntilFull for a disk that lasts longer than Horizon.
 const Never = time.Duration(math.MaxInt64)
 
+// UsedBytes returns the size of the state file without its free pages.
+func (d Disk) UsedBytes() int64 { return max(0, d.FileBytes-d.ReusableBytes) }
+
+// RoomBytes returns by how much the data can grow until the member rejects writes. FreeBytes must be known.
+func (d Disk) RoomBytes() int64 {
+	free := d.FreeBytes + d.CopyBytes
+	if free <= d.NeededBytes {
+		return 0
+	}
+	return max(1, diskreserve.Room(d.MinFreeBytes, d.ReusableBytes, d.FileBytes, free))
+}
+
 // TimeUntilFull returns the time until the member rejects writes, which is 0 if it does so already.
 // The forecast may be nil.
 func (d Disk) TimeUntilFull(f *Forecast) (_ time.Duration, isKnown bool) {
-	free := d.FreeBytes + d.CopyBytes
 	switch {
 	case d.FreeBytes < 0:
 		return 0, false
-	case free <= d.NeededBytes:
+	case d.RoomBytes() == 0:
 		return 0, true
 	case f == nil:
 		return 0, false
 	}
-
-	room := diskreserve.Room(d.MinFreeBytes, d.ReusableBytes, d.FileBytes, free)
-	return f.timeToGrow(max(1, room)), true
+	return f.timeToGrow(d.RoomBytes()), true
 }

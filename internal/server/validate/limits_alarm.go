@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
@@ -45,13 +47,10 @@ const (
 	maxItemsOfNameWithID = 20
 )
 
-// isNearLimit reports whether 80 % of a limit are used.
-func isNearLimit(used, limit int64) bool { return used >= limit-limit/5 }
-
 // HasAlarm reports whether any limit is nearly reached.
 func (l *Limiter) HasAlarm(s State) bool {
 	for k, used := range reportedUsage(s) {
-		if isNearLimit(used, l.limits[k]) {
+		if api.IsNearLimit(used, l.limits[k]) {
 			return true
 		}
 	}
@@ -63,7 +62,7 @@ func (l *Limiter) HasAlarm(s State) bool {
 func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 	for i, used := range reportedUsage(s) {
 		k, limit := limitKind(i), l.limits[i]
-		if !isNearLimit(used, limit) {
+		if !api.IsNearLimit(used, limit) {
 			continue
 		}
 
@@ -75,6 +74,24 @@ func (l *Limiter) Alarms(s State) (list []raftfsm.Alarm) {
 			remedy = c.advise(s.Shares(), remedy)
 		}
 		list = append(list, raftfsm.Alarm{Name: AlarmLimit, Text: text + "; " + remedy})
+	}
+	return list
+}
+
+// UsageByName is Usage with the main user of each limit.
+func (l *Limiter) UsageByName(s State) (list []*dmtv1.LimitUsage) {
+	for i, limit := range l.Usage(s) {
+		u := &dmtv1.LimitUsage{Name: limit.GetName(), Used: limit.GetUsed(), Limit: limit.GetLimit()}
+		list = append(list, u)
+		if limitKind(i) == producerLimit {
+			continue
+		}
+
+		largest := s.Shares().Largest(liveKinds[i])
+		u.LargestName, u.LargestNameUsed = largest.Name, uint64(largest.NameSize)
+		if largest.PrefixSize > largest.NameSize {
+			u.Pattern, u.PatternUsed = share.Pattern(largest.Prefix), uint64(largest.PrefixSize)
+		}
 	}
 	return list
 }

@@ -30,7 +30,7 @@ func ParseIgnoreRules(patterns []string) (IgnoreRules, error) {
 		if strings.ContainsAny(p, `{}="`) {
 			return IgnoreRules{}, fmt.Errorf("%.80q: a pattern matches names, not labels", p)
 		}
-		stored[i] = mapPunctuation(strings.TrimSpace(p))
+		stored[i] = MapPunctuation(strings.TrimSpace(p))
 	}
 
 	m, err := window.CompileNodes(stored)
@@ -40,8 +40,8 @@ func ParseIgnoreRules(patterns []string) (IgnoreRules, error) {
 	return IgnoreRules{&m}, err
 }
 
-// mapPunctuation replaces the usual punctuation of names by _, except in a class of characters.
-func mapPunctuation(pattern string) string {
+// MapPunctuation replaces the usual punctuation in a pattern of names by _, except in a class of characters.
+func MapPunctuation(pattern string) string {
 	isInClass := false
 	return strings.Map(func(r rune) rune {
 		switch {

@@ -12968,7 +12968,11 @@ type UsageRequest struct {
 	// A pattern of metric names, with *, ? and [a-z]. Empty selects all names.
 	Pattern string `protobuf:"bytes,1,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	// The greatest number of names to return, at most 10,000. 0 means 20.
-	Limit         uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit uint32 `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The order in which names are chosen and returned: "name", "bytes", "daily_growth", "live_sets", "past_sets",
+	// "live_series", "own_nodes", "streams" or "top_label". The largest come first, unless it begins with "-". Empty
+	// chooses the names with the largest share of the bytes or of any limit, and returns them by bytes.
+	Sort          string `protobuf:"bytes,3,opt,name=sort,proto3" json:"sort,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13017,16 +13021,27 @@ func (x *UsageRequest) GetLimit() uint32 {
 	return 0
 }
 
+func (x *UsageRequest) GetSort() string {
+	if x != nil {
+		return x.Sort
+	}
+	return ""
+}
+
 type UsageResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The ID of the responding member.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Sorted by bytes, largest first.
+	// Sorted as requested; by default by bytes, largest first.
 	Names []*NameUsage `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
 	// The number of selected names, including those beyond the limit.
 	NameCount uint32 `protobuf:"varint,3,opt,name=name_count,json=nameCount,proto3" json:"name_count,omitempty"`
 	// Absent for a token with limits.
-	Member        *MemberUsage `protobuf:"bytes,4,opt,name=member,proto3" json:"member,omitempty"`
+	Member *MemberUsage `protobuf:"bytes,4,opt,name=member,proto3" json:"member,omitempty"`
+	// The use of each limit by all names, whichever were selected. Empty for a token with limits.
+	Limits []*LimitUsage `protobuf:"bytes,5,rep,name=limits,proto3" json:"limits,omitempty"`
+	// The sort of the request, if it has one. Releases that cannot sort leave it out.
+	Sort          *string `protobuf:"bytes,6,opt,name=sort,proto3,oneof" json:"sort,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13089,6 +13104,117 @@ func (x *UsageResponse) GetMember() *MemberUsage {
 	return nil
 }
 
+func (x *UsageResponse) GetLimits() []*LimitUsage {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+func (x *UsageResponse) GetSort() string {
+	if x != nil && x.Sort != nil {
+		return *x.Sort
+	}
+	return ""
+}
+
+// LimitUsage is the use of one limit. Its main users are those that the alarm "limit" names.
+type LimitUsage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in Limit, or "bytes" for the state file, whose limit is the size at which the disk is full.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Used uint64 `protobuf:"varint,2,opt,name=used,proto3" json:"used,omitempty"`
+	// 0 means no limit, or an unknown one.
+	Limit uint64 `protobuf:"varint,3,opt,name=limit,proto3" json:"limit,omitempty"`
+	// The metric name that uses the most, among those that match the pattern below. Empty if there is none.
+	LargestName     string `protobuf:"bytes,4,opt,name=largest_name,json=largestName,proto3" json:"largest_name,omitempty"`
+	LargestNameUsed uint64 `protobuf:"varint,5,opt,name=largest_name_used,json=largestNameUsed,proto3" json:"largest_name_used,omitempty"`
+	// Set if several names with a common prefix use more than half together.
+	Pattern       string `protobuf:"bytes,6,opt,name=pattern,proto3" json:"pattern,omitempty"`
+	PatternUsed   uint64 `protobuf:"varint,7,opt,name=pattern_used,json=patternUsed,proto3" json:"pattern_used,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitUsage) Reset() {
+	*x = LimitUsage{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitUsage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitUsage) ProtoMessage() {}
+
+func (x *LimitUsage) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitUsage.ProtoReflect.Descriptor instead.
+func (*LimitUsage) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+}
+
+func (x *LimitUsage) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *LimitUsage) GetUsed() uint64 {
+	if x != nil {
+		return x.Used
+	}
+	return 0
+}
+
+func (x *LimitUsage) GetLimit() uint64 {
+	if x != nil {
+		return x.Limit
+	}
+	return 0
+}
+
+func (x *LimitUsage) GetLargestName() string {
+	if x != nil {
+		return x.LargestName
+	}
+	return ""
+}
+
+func (x *LimitUsage) GetLargestNameUsed() uint64 {
+	if x != nil {
+		return x.LargestNameUsed
+	}
+	return 0
+}
+
+func (x *LimitUsage) GetPattern() string {
+	if x != nil {
+		return x.Pattern
+	}
+	return ""
+}
+
+func (x *LimitUsage) GetPatternUsed() uint64 {
+	if x != nil {
+		return x.PatternUsed
+	}
+	return 0
+}
+
 // NameUsage is the cost of one metric name. Bytes are estimated from a sample of the state file.
 type NameUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -13101,18 +13227,20 @@ type NameUsage struct {
 	// All other label sets that the name ever had. An estimate if there are many.
 	PastLabelSets uint64 `protobuf:"varint,5,opt,name=past_label_sets,json=pastLabelSets,proto3" json:"past_label_sets,omitempty"`
 	LiveSeries    uint64 `protobuf:"varint,6,opt,name=live_series,json=liveSeries,proto3" json:"live_series,omitempty"`
-	// The live streams. Only the leader knows the names of all OTLP streams.
+	// The live streams. Only the leader knows the names of all OTLP streams, so other members ask it.
 	Streams uint64 `protobuf:"varint,7,opt,name=streams,proto3" json:"streams,omitempty"`
 	// The label with the most values among the live label sets, or else among the latest past ones.
 	TopLabel       string `protobuf:"bytes,8,opt,name=top_label,json=topLabel,proto3" json:"top_label,omitempty"`
 	TopLabelValues uint64 `protobuf:"varint,9,opt,name=top_label_values,json=topLabelValues,proto3" json:"top_label_values,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The live nodes that count for this name: those whose first live series has it. Absent in release 0.10.2.
+	OwnNodes      *uint64 `protobuf:"varint,10,opt,name=own_nodes,json=ownNodes,proto3,oneof" json:"own_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13124,7 +13252,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13137,7 +13265,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *NameUsage) GetName() string {
@@ -13203,6 +13331,13 @@ func (x *NameUsage) GetTopLabelValues() uint64 {
 	return 0
 }
 
+func (x *NameUsage) GetOwnNodes() uint64 {
+	if x != nil && x.OwnNodes != nil {
+		return *x.OwnNodes
+	}
+	return 0
+}
+
 // MemberUsage describes the disk of one member.
 type MemberUsage struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -13219,7 +13354,7 @@ type MemberUsage struct {
 	Forecast string `protobuf:"bytes,6,opt,name=forecast,proto3" json:"forecast,omitempty"`
 	// The time until the member rejects writes. Present if forecast is "full" or "filling".
 	DaysUntilFull *float64 `protobuf:"fixed64,7,opt,name=days_until_full,json=daysUntilFull,proto3,oneof" json:"days_until_full,omitempty"`
-	// The live streams that no name accounts for, such as those of OTLP on a follower.
+	// The live streams that no name accounts for, such as those of OTLP while there is no leader.
 	UnnamedStreams uint64 `protobuf:"varint,8,opt,name=unnamed_streams,json=unnamedStreams,proto3" json:"unnamed_streams,omitempty"`
 	// The label sets whose delete or quarantine is unfinished. Their bytes are still included.
 	PendingRemovals uint64 `protobuf:"varint,9,opt,name=pending_removals,json=pendingRemovals,proto3" json:"pending_removals,omitempty"`
@@ -13229,7 +13364,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13241,7 +13376,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13254,7 +13389,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -13342,7 +13477,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13354,7 +13489,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13367,7 +13502,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -13473,7 +13608,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13485,7 +13620,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13498,7 +13633,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -13621,7 +13756,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13633,7 +13768,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13646,7 +13781,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -13694,7 +13829,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13706,7 +13841,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13719,7 +13854,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -13765,7 +13900,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13777,7 +13912,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13790,7 +13925,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -13922,7 +14057,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13934,7 +14069,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13947,7 +14082,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -14078,7 +14213,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14090,7 +14225,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14103,7 +14238,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -14168,7 +14303,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14180,7 +14315,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14193,7 +14328,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -14232,7 +14367,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14244,7 +14379,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14257,7 +14392,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -14322,7 +14457,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14334,7 +14469,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14347,7 +14482,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -14471,7 +14606,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14483,7 +14618,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14496,7 +14631,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -14520,7 +14655,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14532,7 +14667,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14545,7 +14680,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -14608,7 +14743,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14620,7 +14755,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14633,7 +14768,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -14722,7 +14857,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14734,7 +14869,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14747,7 +14882,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *Hint) GetGiven() string {
@@ -14867,7 +15002,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14879,7 +15014,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14892,7 +15027,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -14918,8 +15053,13 @@ func (x *HintCondition) GetValue() string {
 
 type SendersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A metric name, as it is stored or as its sender spells it; labels are ignored. Empty selects all names.
+	// A metric name, as it is stored or as its sender spells it, a node, or a pattern of either, with *, ? and [a-z].
+	// Labels and surrounding spaces are ignored. A text that is both a name and a node selects the name. Empty
+	// selects all rows.
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// A node or a pattern of nodes, which the rows must have as well. A row that lists its nodes is then reduced to
+	// those that match.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
 	// As in QueryRequest.
 	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -14928,7 +15068,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14940,7 +15080,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14953,12 +15093,19 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *SendersRequest) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *SendersRequest) GetNode() string {
+	if x != nil {
+		return x.Node
 	}
 	return ""
 }
@@ -14976,6 +15123,9 @@ type SendersResponse struct {
 	Outcomes []*SenderOutcome `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
 	// Sorted by id.
 	Members []*SendersMember `protobuf:"bytes,2,rep,name=members,proto3" json:"members,omitempty"`
+	// The rows with a problem that may concern the search, but are left out because their names or nodes are unknown.
+	// Releases that find only exact names leave the field out.
+	UnsearchableRows *uint32 `protobuf:"varint,3,opt,name=unsearchable_rows,json=unsearchableRows,proto3,oneof" json:"unsearchable_rows,omitempty"`
 	// As in QueryResponse.
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
 	unknownFields   protoimpl.UnknownFields
@@ -14984,7 +15134,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14996,7 +15146,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15009,7 +15159,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15024,6 +15174,13 @@ func (x *SendersResponse) GetMembers() []*SendersMember {
 		return x.Members
 	}
 	return nil
+}
+
+func (x *SendersResponse) GetUnsearchableRows() uint32 {
+	if x != nil && x.UnsearchableRows != nil {
+		return *x.UnsearchableRows
+	}
+	return 0
 }
 
 func (x *SendersResponse) GetMissingClusters() *structpb.ListValue {
@@ -15064,14 +15221,17 @@ type SenderOutcome struct {
 	// A row that adds up the problems of many names has "*".
 	AffectedNames []string `protobuf:"bytes,14,rep,name=affected_names,json=affectedNames,proto3" json:"affected_names,omitempty"`
 	// Only between members: a Bloom filter that narrows affected_names down to the names that the row adds up.
-	NameFilter    []byte `protobuf:"bytes,15,opt,name=name_filter,json=nameFilter,proto3,oneof" json:"name_filter,omitempty"`
+	NameFilter []byte `protobuf:"bytes,15,opt,name=name_filter,json=nameFilter,proto3,oneof" json:"name_filter,omitempty"`
+	// The parts of a problem by node, sorted by node. Each member lists a bounded number, so they may add up to less
+	// than the row. Empty for expected outcomes, and where each node has its own row.
+	Nodes         []*NodeOutcome `protobuf:"bytes,16,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15083,7 +15243,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15096,7 +15256,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -15204,6 +15364,107 @@ func (x *SenderOutcome) GetNameFilter() []byte {
 	return nil
 }
 
+func (x *SenderOutcome) GetNodes() []*NodeOutcome {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// NodeOutcome is one node's part of a SenderOutcome, whose fields it shares.
+type NodeOutcome struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// For rejected requests, their protocol and client host.
+	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Points        uint64                 `protobuf:"varint,2,opt,name=points,proto3" json:"points,omitempty"`
+	Values        uint64                 `protobuf:"varint,3,opt,name=values,proto3" json:"values,omitempty"`
+	Requests      uint64                 `protobuf:"varint,4,opt,name=requests,proto3" json:"requests,omitempty"`
+	Last          *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=last,proto3" json:"last,omitempty"`
+	LagMs         *int64                 `protobuf:"zigzag64,6,opt,name=lag_ms,json=lagMs,proto3,oneof" json:"lag_ms,omitempty"`
+	Metric        string                 `protobuf:"bytes,7,opt,name=metric,proto3" json:"metric,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeOutcome) Reset() {
+	*x = NodeOutcome{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeOutcome) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeOutcome) ProtoMessage() {}
+
+func (x *NodeOutcome) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeOutcome.ProtoReflect.Descriptor instead.
+func (*NodeOutcome) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+}
+
+func (x *NodeOutcome) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeOutcome) GetPoints() uint64 {
+	if x != nil {
+		return x.Points
+	}
+	return 0
+}
+
+func (x *NodeOutcome) GetValues() uint64 {
+	if x != nil {
+		return x.Values
+	}
+	return 0
+}
+
+func (x *NodeOutcome) GetRequests() uint64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *NodeOutcome) GetLast() *timestamppb.Timestamp {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *NodeOutcome) GetLagMs() int64 {
+	if x != nil && x.LagMs != nil {
+		return *x.LagMs
+	}
+	return 0
+}
+
+func (x *NodeOutcome) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
 // SendersMember describes one member's contribution to a SendersResponse.
 type SendersMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -15218,7 +15479,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15230,7 +15491,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15243,7 +15504,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *SendersMember) GetId() string {
@@ -15267,20 +15528,119 @@ func (x *SendersMember) GetSince() *timestamppb.Timestamp {
 	return nil
 }
 
+type PeerStreamUsageRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerStreamUsageRequest) Reset() {
+	*x = PeerStreamUsageRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerStreamUsageRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerStreamUsageRequest) ProtoMessage() {}
+
+func (x *PeerStreamUsageRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerStreamUsageRequest.ProtoReflect.Descriptor instead.
+func (*PeerStreamUsageRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
+}
+
+func (x *PeerStreamUsageRequest) GetClusterId() string {
+	if x != nil {
+		return x.ClusterId
+	}
+	return ""
+}
+
+type PeerStreamUsageResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The 10,000 names with the most streams.
+	StreamsByName map[string]uint64 `protobuf:"bytes,1,rep,name=streams_by_name,json=streamsByName,proto3" json:"streams_by_name,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	Limit         *LimitUsage       `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerStreamUsageResponse) Reset() {
+	*x = PeerStreamUsageResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerStreamUsageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerStreamUsageResponse) ProtoMessage() {}
+
+func (x *PeerStreamUsageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerStreamUsageResponse.ProtoReflect.Descriptor instead.
+func (*PeerStreamUsageResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
+}
+
+func (x *PeerStreamUsageResponse) GetStreamsByName() map[string]uint64 {
+	if x != nil {
+		return x.StreamsByName
+	}
+	return nil
+}
+
+func (x *PeerStreamUsageResponse) GetLimit() *LimitUsage {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
+}
+
 type PeerSendersRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// Empty selects all names.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Selects only recent problems, and the rows that explain why a name has no values. Beyond a size, rows are added up.
-	NotableOnly   bool `protobuf:"varint,3,opt,name=notable_only,json=notableOnly,proto3" json:"notable_only,omitempty"`
+	NotableOnly bool `protobuf:"varint,3,opt,name=notable_only,json=notableOnly,proto3" json:"notable_only,omitempty"`
+	// Omits the rows that cannot concern this search. The caller must search the result, because release 0.10.2 omits none.
+	Search        *SendersRequest `protobuf:"bytes,4,opt,name=search,proto3" json:"search,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15292,7 +15652,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15305,7 +15665,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -15329,6 +15689,13 @@ func (x *PeerSendersRequest) GetNotableOnly() bool {
 	return false
 }
 
+func (x *PeerSendersRequest) GetSearch() *SendersRequest {
+	if x != nil {
+		return x.Search
+	}
+	return nil
+}
+
 type PeerSendersResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcomes      []*SenderOutcome       `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
@@ -15339,7 +15706,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15351,7 +15718,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15364,7 +15731,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15414,7 +15781,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15426,7 +15793,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15439,7 +15806,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -15569,7 +15936,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15581,7 +15948,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15594,7 +15961,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -15731,7 +16098,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15743,7 +16110,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15756,7 +16123,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *Disruption) GetName() string {
@@ -15850,7 +16217,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15862,7 +16229,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15875,7 +16242,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -15940,7 +16307,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15952,7 +16319,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15965,7 +16332,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *MetricChange) GetName() string {
@@ -16080,7 +16447,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16092,7 +16459,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16105,7 +16472,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -17326,16 +17693,29 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05clock\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x05clock\x12\x12\n" +
 	"\x04size\x18\x05 \x01(\x03R\x04size\"#\n" +
 	"\tBackupEnd\x12\x16\n" +
-	"\x06sha256\x18\x01 \x01(\fR\x06sha256\">\n" +
+	"\x06sha256\x18\x01 \x01(\fR\x06sha256\"R\n" +
 	"\fUsageRequest\x12\x18\n" +
 	"\apattern\x18\x01 \x01(\tR\apattern\x12\x14\n" +
-	"\x05limit\x18\x02 \x01(\rR\x05limit\"\x94\x01\n" +
+	"\x05limit\x18\x02 \x01(\rR\x05limit\x12\x12\n" +
+	"\x04sort\x18\x03 \x01(\tR\x04sort\"\xe2\x01\n" +
 	"\rUsageResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12'\n" +
 	"\x05names\x18\x02 \x03(\v2\x11.dmt.v1.NameUsageR\x05names\x12\x1d\n" +
 	"\n" +
 	"name_count\x18\x03 \x01(\rR\tnameCount\x12+\n" +
-	"\x06member\x18\x04 \x01(\v2\x13.dmt.v1.MemberUsageR\x06member\"\xd1\x02\n" +
+	"\x06member\x18\x04 \x01(\v2\x13.dmt.v1.MemberUsageR\x06member\x12*\n" +
+	"\x06limits\x18\x05 \x03(\v2\x12.dmt.v1.LimitUsageR\x06limits\x12\x17\n" +
+	"\x04sort\x18\x06 \x01(\tH\x00R\x04sort\x88\x01\x01B\a\n" +
+	"\x05_sort\"\xd6\x01\n" +
+	"\n" +
+	"LimitUsage\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04used\x18\x02 \x01(\x04R\x04used\x12\x14\n" +
+	"\x05limit\x18\x03 \x01(\x04R\x05limit\x12!\n" +
+	"\flargest_name\x18\x04 \x01(\tR\vlargestName\x12*\n" +
+	"\x11largest_name_used\x18\x05 \x01(\x04R\x0flargestNameUsed\x12\x18\n" +
+	"\apattern\x18\x06 \x01(\tR\apattern\x12!\n" +
+	"\fpattern_used\x18\a \x01(\x04R\vpatternUsed\"\x81\x03\n" +
 	"\tNameUsage\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x121\n" +
@@ -17346,8 +17726,12 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"liveSeries\x12\x18\n" +
 	"\astreams\x18\a \x01(\x04R\astreams\x12\x1b\n" +
 	"\ttop_label\x18\b \x01(\tR\btopLabel\x12(\n" +
-	"\x10top_label_values\x18\t \x01(\x04R\x0etopLabelValuesB\x15\n" +
-	"\x13_daily_growth_bytes\"\xa5\x03\n" +
+	"\x10top_label_values\x18\t \x01(\x04R\x0etopLabelValues\x12 \n" +
+	"\town_nodes\x18\n" +
+	" \x01(\x04H\x01R\bownNodes\x88\x01\x01B\x15\n" +
+	"\x13_daily_growth_bytesB\f\n" +
+	"\n" +
+	"_own_nodes\"\xa5\x03\n" +
 	"\vMemberUsage\x12\x1d\n" +
 	"\n" +
 	"file_bytes\x18\x01 \x01(\x03R\tfileBytes\x12%\n" +
@@ -17532,16 +17916,19 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\rHintCondition\x12\x14\n" +
 	"\x05label\x18\x01 \x01(\tR\x05label\x12\x0e\n" +
 	"\x02op\x18\x02 \x01(\tR\x02op\x12\x14\n" +
-	"\x05value\x18\x03 \x01(\tR\x05value\"O\n" +
+	"\x05value\x18\x03 \x01(\tR\x05value\"c\n" +
 	"\x0eSendersRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
 	"\n" +
-	"\b_partial\"\xbc\x01\n" +
+	"\b_partial\"\x84\x02\n" +
 	"\x0fSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x12/\n" +
-	"\amembers\x18\x02 \x03(\v2\x15.dmt.v1.SendersMemberR\amembers\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xd1\x03\n" +
+	"\amembers\x18\x02 \x03(\v2\x15.dmt.v1.SendersMemberR\amembers\x120\n" +
+	"\x11unsearchable_rows\x18\x03 \x01(\rH\x00R\x10unsearchableRows\x88\x01\x01\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClustersB\x14\n" +
+	"\x12_unsearchable_rows\"\xfc\x03\n" +
 	"\rSenderOutcome\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aoutcome\x18\x02 \x01(\tR\aoutcome\x12\x16\n" +
@@ -17561,18 +17948,38 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06remedy\x18\r \x01(\tR\x06remedy\x12%\n" +
 	"\x0eaffected_names\x18\x0e \x03(\tR\raffectedNames\x12$\n" +
 	"\vname_filter\x18\x0f \x01(\fH\x01R\n" +
-	"nameFilter\x88\x01\x01B\t\n" +
+	"nameFilter\x88\x01\x01\x12)\n" +
+	"\x05nodes\x18\x10 \x03(\v2\x13.dmt.v1.NodeOutcomeR\x05nodesB\t\n" +
 	"\a_lag_msB\x0e\n" +
-	"\f_name_filter\"g\n" +
+	"\f_name_filter\"\xdc\x01\n" +
+	"\vNodeOutcome\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
+	"\x06points\x18\x02 \x01(\x04R\x06points\x12\x16\n" +
+	"\x06values\x18\x03 \x01(\x04R\x06values\x12\x1a\n" +
+	"\brequests\x18\x04 \x01(\x04R\brequests\x12.\n" +
+	"\x04last\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x1a\n" +
+	"\x06lag_ms\x18\x06 \x01(\x12H\x00R\x05lagMs\x88\x01\x01\x12\x16\n" +
+	"\x06metric\x18\a \x01(\tR\x06metricB\t\n" +
+	"\a_lag_ms\"g\n" +
 	"\rSendersMember\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x120\n" +
-	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"j\n" +
+	"\x05since\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"7\n" +
+	"\x16PeerStreamUsageRequest\x12\x1d\n" +
+	"\n" +
+	"cluster_id\x18\x01 \x01(\tR\tclusterId\"\xe1\x01\n" +
+	"\x17PeerStreamUsageResponse\x12Z\n" +
+	"\x0fstreams_by_name\x18\x01 \x03(\v22.dmt.v1.PeerStreamUsageResponse.StreamsByNameEntryR\rstreamsByName\x12(\n" +
+	"\x05limit\x18\x02 \x01(\v2\x12.dmt.v1.LimitUsageR\x05limit\x1a@\n" +
+	"\x12StreamsByNameEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\x9a\x01\n" +
 	"\x12PeerSendersRequest\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12!\n" +
-	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\"z\n" +
+	"\fnotable_only\x18\x03 \x01(\bR\vnotableOnly\x12.\n" +
+	"\x06search\x18\x04 \x01(\v2\x16.dmt.v1.SendersRequestR\x06search\"z\n" +
 	"\x13PeerSendersResponse\x121\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x15.dmt.v1.SenderOutcomeR\boutcomes\x120\n" +
 	"\x05since\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x05since\"\xd6\x02\n" +
@@ -17707,7 +18114,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fSharedSeries\x12\x1b.dmt.v1.SharedSeriesRequest\x1a\x1c.dmt.v1.SharedSeriesResponse\"\x03\x90\x02\x01\x129\n" +
 	"\x05Usage\x12\x14.dmt.v1.UsageRequest\x1a\x15.dmt.v1.UsageResponse\"\x03\x90\x02\x01\x12:\n" +
 	"\aCompact\x12\x16.dmt.v1.CompactRequest\x1a\x17.dmt.v1.CompactResponse\x12>\n" +
-	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xaa\x05\n" +
+	"\x06Backup\x12\x15.dmt.v1.BackupRequest\x1a\x16.dmt.v1.BackupResponse\"\x03\x90\x02\x010\x012\xfa\x05\n" +
 	"\x04Peer\x124\n" +
 	"\x05Hello\x12\x14.dmt.v1.HelloRequest\x1a\x15.dmt.v1.HelloResponse\x12@\n" +
 	"\tHeartbeat\x12\x18.dmt.v1.HeartbeatRequest\x1a\x19.dmt.v1.HeartbeatResponse\x12@\n" +
@@ -17717,7 +18124,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06Export\x12\x19.dmt.v1.PeerExportRequest\x1a\x1a.dmt.v1.PeerExportResponse\x12K\n" +
 	"\n" +
 	"ResetToken\x12\x1d.dmt.v1.PeerResetTokenRequest\x1a\x1e.dmt.v1.PeerResetTokenResponse\x12B\n" +
-	"\aSenders\x12\x1a.dmt.v1.PeerSendersRequest\x1a\x1b.dmt.v1.PeerSendersResponse\x12C\n" +
+	"\aSenders\x12\x1a.dmt.v1.PeerSendersRequest\x1a\x1b.dmt.v1.PeerSendersResponse\x12N\n" +
+	"\vStreamUsage\x12\x1e.dmt.v1.PeerStreamUsageRequest\x1a\x1f.dmt.v1.PeerStreamUsageResponse\x12C\n" +
 	"\n" +
 	"ImportLoad\x12\x19.dmt.v1.ImportLoadRequest\x1a\x1a.dmt.v1.ImportLoadResponse\x12C\n" +
 	"\n" +
@@ -17736,7 +18144,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 197)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 202)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -17899,47 +18307,52 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*BackupEnd)(nil),               // 158: dmt.v1.BackupEnd
 	(*UsageRequest)(nil),            // 159: dmt.v1.UsageRequest
 	(*UsageResponse)(nil),           // 160: dmt.v1.UsageResponse
-	(*NameUsage)(nil),               // 161: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 162: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 163: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 164: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 165: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 166: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 167: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 168: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 169: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 170: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 171: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 172: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 173: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 174: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 175: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 176: dmt.v1.Hint
-	(*HintCondition)(nil),           // 177: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 178: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 179: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 180: dmt.v1.SenderOutcome
-	(*SendersMember)(nil),           // 181: dmt.v1.SendersMember
-	(*PeerSendersRequest)(nil),      // 182: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 183: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 184: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 185: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 186: dmt.v1.Disruption
-	(*Requests)(nil),                // 187: dmt.v1.Requests
-	(*MetricChange)(nil),            // 188: dmt.v1.MetricChange
-	(*Period)(nil),                  // 189: dmt.v1.Period
-	nil,                             // 190: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 191: dmt.v1.Cause.LabelsEntry
-	nil,                             // 192: dmt.v1.Cause.AliasesEntry
-	nil,                             // 193: dmt.v1.Mover.LabelsEntry
-	nil,                             // 194: dmt.v1.Mover.AliasesEntry
-	nil,                             // 195: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 196: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 197: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 198: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 199: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 200: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 201: google.protobuf.Struct
+	(*LimitUsage)(nil),              // 161: dmt.v1.LimitUsage
+	(*NameUsage)(nil),               // 162: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 163: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 164: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 165: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 166: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 167: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 168: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 169: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 170: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 171: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 172: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 173: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 174: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 175: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 176: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 177: dmt.v1.Hint
+	(*HintCondition)(nil),           // 178: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 179: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 180: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 181: dmt.v1.SenderOutcome
+	(*NodeOutcome)(nil),             // 182: dmt.v1.NodeOutcome
+	(*SendersMember)(nil),           // 183: dmt.v1.SendersMember
+	(*PeerStreamUsageRequest)(nil),  // 184: dmt.v1.PeerStreamUsageRequest
+	(*PeerStreamUsageResponse)(nil), // 185: dmt.v1.PeerStreamUsageResponse
+	(*PeerSendersRequest)(nil),      // 186: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 187: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 188: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 189: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 190: dmt.v1.Disruption
+	(*Requests)(nil),                // 191: dmt.v1.Requests
+	(*MetricChange)(nil),            // 192: dmt.v1.MetricChange
+	(*Period)(nil),                  // 193: dmt.v1.Period
+	nil,                             // 194: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 195: dmt.v1.Cause.LabelsEntry
+	nil,                             // 196: dmt.v1.Cause.AliasesEntry
+	nil,                             // 197: dmt.v1.Mover.LabelsEntry
+	nil,                             // 198: dmt.v1.Mover.AliasesEntry
+	nil,                             // 199: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 200: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 201: dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	nil,                             // 202: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 203: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 204: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 205: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 206: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -17947,7 +18360,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	175, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	176, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -17971,49 +18384,49 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	29,  // 26: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
 	34,  // 27: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
 	27,  // 28: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	190, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	194, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
 	30,  // 30: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
 	34,  // 31: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
 	28,  // 32: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
 	38,  // 33: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	198, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	198, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	198, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	198, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	203, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	203, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	203, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	50,  // 38: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	198, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	203, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
 	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	199, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	199, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	198, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	176, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	204, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	177, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	198, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	198, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	203, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	203, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	200, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	200, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	200, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	205, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	205, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	205, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
 	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
 	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	198, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	198, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	198, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	200, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	200, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	203, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	203, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	203, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	205, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	205, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	201, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	206, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
 	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	199, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	204, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
 	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
 	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
 	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
@@ -18021,110 +18434,110 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	200, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	200, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	200, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	200, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	200, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	205, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	205, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	205, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	205, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	205, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	200, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	200, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	200, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	200, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	205, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	205, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	205, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	205, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	199, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	176, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	204, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	177, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
 	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
 	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
 	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
 	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	198, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	198, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	203, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	203, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	199, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	199, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	198, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	198, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	204, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	203, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	199, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	176, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	198, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	204, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	177, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	203, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
 	74,  // 111: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
 	74,  // 112: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
 	77,  // 113: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
 	77,  // 114: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
 	77,  // 115: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
 	77,  // 116: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
-	198, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	198, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	203, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 119: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 120: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	198, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	198, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	198, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	198, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	203, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	203, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	203, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 125: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 126: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	81,  // 127: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	198, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	198, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	203, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 130: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
 	87,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	199, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	198, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	198, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	198, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	198, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	198, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	198, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	198, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	198, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	204, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	203, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	203, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	203, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	203, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	203, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	203, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
 	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
 	91,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
 	91,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
 	90,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
 	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
 	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	199, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	199, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	198, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	199, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	176, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	204, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	204, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	177, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
 	60,  // 152: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
 	60,  // 153: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
 	91,  // 154: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	200, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	200, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	200, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	200, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	205, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	205, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	205, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	205, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
 	95,  // 159: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
 	94,  // 160: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
 	94,  // 161: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
 	99,  // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
 	99,  // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	199, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	199, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
 	96,  // 166: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
 	98,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	199, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	204, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
 	97,  // 169: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
-	176, // 170: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	198, // 171: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	198, // 172: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	198, // 173: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	198, // 174: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	177, // 170: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	203, // 171: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	203, // 172: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	203, // 173: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	203, // 174: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
 	41,  // 175: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	198, // 176: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	191, // 177: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	192, // 178: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	203, // 176: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	195, // 177: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	196, // 178: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
 	99,  // 179: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
 	99,  // 180: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	193, // 181: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	194, // 182: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	197, // 181: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	198, // 182: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
 	99,  // 183: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
 	99,  // 184: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
 	99,  // 185: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
@@ -18132,26 +18545,26 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	100, // 187: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
 	100, // 188: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
 	60,  // 189: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	198, // 190: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	203, // 190: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
 	112, // 191: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
 	113, // 192: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
 	110, // 193: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
 	111, // 194: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
 	109, // 195: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	198, // 196: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	203, // 196: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
 	108, // 197: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
 	103, // 198: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	198, // 199: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
+	203, // 199: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
 	104, // 200: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
 	102, // 201: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
 	107, // 202: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	198, // 203: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	195, // 204: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	203, // 203: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	199, // 204: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
 	113, // 205: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
 	122, // 206: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	198, // 207: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	198, // 208: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	198, // 209: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	203, // 207: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	203, // 208: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	203, // 209: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
 	122, // 210: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
 	128, // 211: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
 	139, // 212: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
@@ -18159,14 +18572,14 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	134, // 214: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
 	134, // 215: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
 	138, // 216: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	198, // 217: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	198, // 218: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	198, // 219: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	198, // 220: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	198, // 221: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	198, // 222: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	198, // 223: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	198, // 224: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	203, // 217: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	203, // 218: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	203, // 219: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	203, // 220: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	203, // 221: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	203, // 222: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	203, // 223: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	203, // 224: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
 	113, // 225: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
 	148, // 226: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
 	149, // 227: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
@@ -18175,172 +18588,180 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	152, // 230: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
 	157, // 231: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
 	158, // 232: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	198, // 233: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	161, // 234: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	162, // 235: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	198, // 236: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	112, // 237: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 238: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	198, // 239: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	198, // 240: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	200, // 241: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	200, // 242: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	165, // 243: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 244: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 245: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	200, // 246: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	200, // 247: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	170, // 248: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	169, // 249: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	170, // 250: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	169, // 251: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	196, // 252: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	170, // 253: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	109, // 254: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	170, // 255: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	176, // 256: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	177, // 257: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	180, // 258: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	181, // 259: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	199, // 260: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	198, // 261: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	198, // 262: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	180, // 263: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	198, // 264: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	188, // 265: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	198, // 266: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	198, // 267: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	199, // 268: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	199, // 269: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	199, // 270: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	186, // 271: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	199, // 272: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	198, // 273: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	187, // 274: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	187, // 275: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	197, // 276: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	198, // 277: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	198, // 278: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	198, // 279: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	189, // 280: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	189, // 281: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 282: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 283: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	198, // 284: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	198, // 285: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 286: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 287: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 288: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 289: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 290: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 291: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 292: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 293: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 294: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 295: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 296: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 297: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 298: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 299: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 300: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 301: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	178, // 302: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 303: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 304: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 305: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 306: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 307: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 308: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 309: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	184, // 310: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	101, // 311: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	114, // 312: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	116, // 313: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	118, // 314: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	131, // 315: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	132, // 316: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	135, // 317: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	136, // 318: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	140, // 319: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	142, // 320: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	143, // 321: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	120, // 322: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	123, // 323: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	124, // 324: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	144, // 325: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	146, // 326: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	105, // 327: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	159, // 328: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	150, // 329: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	155, // 330: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	167, // 331: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	171, // 332: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	173, // 333: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 334: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	166, // 335: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	126, // 336: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	129, // 337: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	182, // 338: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	35,  // 339: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	153, // 340: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
-	11,  // 341: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 342: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 343: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 344: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 345: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 346: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 347: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 348: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 349: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 350: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 351: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 352: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 353: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 354: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	179, // 355: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 356: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 357: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 358: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 359: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 360: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 361: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 362: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	185, // 363: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	102, // 364: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	115, // 365: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	117, // 366: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	119, // 367: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	133, // 368: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	133, // 369: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	137, // 370: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	137, // 371: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	141, // 372: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	141, // 373: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	141, // 374: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	121, // 375: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	122, // 376: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	125, // 377: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	145, // 378: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	147, // 379: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	106, // 380: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	160, // 381: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	151, // 382: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	156, // 383: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	168, // 384: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	172, // 385: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	174, // 386: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 387: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	148, // 388: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	127, // 389: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	130, // 390: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	183, // 391: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	36,  // 392: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	154, // 393: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
-	341, // [341:394] is the sub-list for method output_type
-	288, // [288:341] is the sub-list for method input_type
-	288, // [288:288] is the sub-list for extension type_name
-	288, // [288:288] is the sub-list for extension extendee
-	0,   // [0:288] is the sub-list for field type_name
+	203, // 233: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	162, // 234: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	163, // 235: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	161, // 236: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
+	203, // 237: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	112, // 238: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 239: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	203, // 240: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	203, // 241: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	205, // 242: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	205, // 243: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	166, // 244: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 245: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 246: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	205, // 247: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	205, // 248: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	171, // 249: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	170, // 250: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	171, // 251: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	170, // 252: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	200, // 253: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	171, // 254: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	109, // 255: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	171, // 256: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	177, // 257: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	178, // 258: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	181, // 259: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	183, // 260: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	204, // 261: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 262: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	182, // 263: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
+	203, // 264: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
+	203, // 265: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	201, // 266: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	161, // 267: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
+	179, // 268: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
+	181, // 269: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	203, // 270: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	192, // 271: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	203, // 272: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 273: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	204, // 274: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 275: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 276: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	190, // 277: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	204, // 278: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	203, // 279: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	191, // 280: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	191, // 281: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	202, // 282: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	203, // 283: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	203, // 284: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	203, // 285: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	193, // 286: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	193, // 287: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 288: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 289: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	203, // 290: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	203, // 291: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 292: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 293: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 294: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 295: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 296: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 297: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 298: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 299: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 300: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 301: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 302: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 303: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 304: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 305: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 306: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 307: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	179, // 308: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 309: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 310: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 311: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 312: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 313: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 314: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 315: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	188, // 316: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	101, // 317: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	114, // 318: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	116, // 319: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	118, // 320: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	131, // 321: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	132, // 322: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	135, // 323: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	136, // 324: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	140, // 325: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	142, // 326: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	143, // 327: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	120, // 328: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	123, // 329: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	124, // 330: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	144, // 331: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	146, // 332: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	105, // 333: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	159, // 334: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	150, // 335: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	155, // 336: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	168, // 337: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	172, // 338: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	174, // 339: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 340: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	167, // 341: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	126, // 342: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	129, // 343: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	186, // 344: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	184, // 345: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
+	35,  // 346: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	153, // 347: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
+	11,  // 348: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 349: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 350: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 351: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 352: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 353: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 354: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 355: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 356: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 357: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 358: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 359: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 360: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 361: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	180, // 362: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 363: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 364: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 365: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 366: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 367: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 368: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 369: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	189, // 370: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	102, // 371: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	115, // 372: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	117, // 373: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	119, // 374: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	133, // 375: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	133, // 376: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	137, // 377: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	137, // 378: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	141, // 379: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	141, // 380: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	141, // 381: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	121, // 382: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	122, // 383: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	125, // 384: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	145, // 385: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	147, // 386: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	106, // 387: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	160, // 388: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	151, // 389: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	156, // 390: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	169, // 391: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	173, // 392: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	175, // 393: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 394: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	148, // 395: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	127, // 396: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	130, // 397: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	187, // 398: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	185, // 399: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
+	36,  // 400: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	154, // 401: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
+	348, // [348:402] is the sub-list for method output_type
+	294, // [294:348] is the sub-list for method input_type
+	294, // [294:294] is the sub-list for extension type_name
+	294, // [294:294] is the sub-list for extension extendee
+	0,   // [0:294] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -18382,27 +18803,30 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[101].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[165].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[178].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[179].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[183].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[184].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[186].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[180].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[181].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[187].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[188].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[190].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[191].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   197,
+			NumMessages:   202,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -3,6 +3,7 @@ package usageview
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -15,6 +16,7 @@ const urgentDays = 7
 
 // Report is a formatted dmtv1.UsageResponse.
 type Report struct {
+	Limits  []Limit // empty for a token with limits
 	Rows    []Row
 	Omitted int // number of selected names beyond the limit
 
@@ -26,10 +28,20 @@ type Report struct {
 
 // Row is a formatted dmtv1.NameUsage.
 type Row struct {
-	Name, Bytes, DailyGrowth                          string
-	LiveLabelSets, PastLabelSets, LiveSeries, Streams string
-	TopLabel                                          string // with its number of values
+	Name, Bytes, DailyGrowth                                    string
+	LiveLabelSets, PastLabelSets, LiveSeries, OwnNodes, Streams string
+	TopLabel                                                    string // with its number of values
 }
+
+// Limit is a formatted dmtv1.LimitUsage.
+type Limit struct {
+	Name, Used, Maximum, Share string
+	IsNear                     bool
+	Users                      []User // a pattern comes before the largest of its names
+}
+
+// User is a metric name or a pattern of names, with its use of a limit.
+type User struct{ Pattern, Used string }
 
 // New formats a response.
 func New(res *dmtv1.UsageResponse) Report {
@@ -39,6 +51,10 @@ func New(res *dmtv1.UsageResponse) Report {
 	}
 	if len(r.Rows) > 0 && res.GetNames()[0].DailyGrowthBytes == nil {
 		r.Notes = append(r.Notes, fmt.Sprintf("Growth is not known until there are %.0f minutes of data.", usage.MinHistory.Minutes()))
+	}
+
+	for _, l := range res.GetLimits() {
+		r.Limits = append(r.Limits, newLimit(l))
 	}
 
 	m := res.GetMember()
@@ -58,14 +74,46 @@ func New(res *dmtv1.UsageResponse) Report {
 	return r
 }
 
+// KeepNearLimits removes the limits that are far from being reached, which would distract from the names of a pattern.
+func (r *Report) KeepNearLimits() {
+	r.Limits = slices.DeleteFunc(r.Limits, func(l Limit) bool { return !l.IsNear })
+}
+
+func newLimit(l *dmtv1.LimitUsage) Limit {
+	limit := Limit{Name: "--max-" + l.GetName(), Maximum: "none", Share: "-"}
+	format := func(n uint64) string { return fmt.Sprint(n) }
+	if l.GetName() == "bytes" {
+		limit.Name, limit.Maximum = "disk", "unknown"
+		format = func(n uint64) string { return display.Size(int64(n)) }
+	}
+
+	limit.Used = format(l.GetUsed())
+	if most := l.GetLimit(); most > 0 {
+		limit.Maximum = format(most)
+		limit.Share = fmt.Sprintf("%d %%", 100*l.GetUsed()/most)
+		limit.IsNear = api.IsNearLimit(int64(l.GetUsed()), int64(most))
+	}
+
+	if l.GetPatternUsed() > 0 {
+		limit.Users = append(limit.Users, User{l.GetPattern(), format(l.GetPatternUsed())})
+	}
+	if l.GetLargestNameUsed() > 0 {
+		limit.Users = append(limit.Users, User{l.GetLargestName(), format(l.GetLargestNameUsed())})
+	}
+	return limit
+}
+
 func newRow(n *dmtv1.NameUsage) Row {
 	row := Row{
 		Name: n.GetName(), Bytes: display.Size(n.GetBytes()), DailyGrowth: "unknown", TopLabel: "-",
 		LiveLabelSets: fmt.Sprint(n.GetLiveLabelSets()), PastLabelSets: fmt.Sprint(n.GetPastLabelSets()),
-		LiveSeries: fmt.Sprint(n.GetLiveSeries()), Streams: fmt.Sprint(n.GetStreams()),
+		LiveSeries: fmt.Sprint(n.GetLiveSeries()), OwnNodes: "unknown", Streams: fmt.Sprint(n.GetStreams()),
 	}
 	if n.DailyGrowthBytes != nil {
 		row.DailyGrowth = formatChange(n.GetDailyGrowthBytes())
+	}
+	if n.OwnNodes != nil {
+		row.OwnNodes = fmt.Sprint(n.GetOwnNodes())
 	}
 	if n.GetTopLabel() != "" {
 		row.TopLabel = fmt.Sprintf("%s (%d)", n.GetTopLabel(), n.GetTopLabelValues())

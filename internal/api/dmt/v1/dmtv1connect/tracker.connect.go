@@ -146,6 +146,8 @@ const (
 	PeerResetTokenProcedure = "/dmt.v1.Peer/ResetToken"
 	// PeerSendersProcedure is the fully-qualified name of the Peer's Senders RPC.
 	PeerSendersProcedure = "/dmt.v1.Peer/Senders"
+	// PeerStreamUsageProcedure is the fully-qualified name of the Peer's StreamUsage RPC.
+	PeerStreamUsageProcedure = "/dmt.v1.Peer/StreamUsage"
 	// PeerImportLoadProcedure is the fully-qualified name of the Peer's ImportLoad RPC.
 	PeerImportLoadProcedure = "/dmt.v1.Peer/ImportLoad"
 	// PeerEraseNamesProcedure is the fully-qualified name of the Peer's EraseNames RPC.
@@ -1653,6 +1655,8 @@ type PeerClient interface {
 	ResetToken(context.Context, *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error)
 	// Senders returns the outcomes that this member has counted.
 	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
+	// StreamUsage returns the live streams by metric name, which only the leader knows for OTLP.
+	StreamUsage(context.Context, *v1.PeerStreamUsageRequest) (*v1.PeerStreamUsageResponse, error)
 	// ImportLoad tells the leader whether this member keeps up with an import.
 	ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error)
 	// EraseNames makes the leader erase the names that have no values left, before a member compacts its
@@ -1719,6 +1723,12 @@ func NewPeerClient(httpClient connect.HTTPClient, baseURL string, opts ...connec
 			connect.WithSchema(peerMethods.ByName("Senders")),
 			connect.WithClientOptions(opts...),
 		),
+		streamUsage: connect.NewClient[v1.PeerStreamUsageRequest, v1.PeerStreamUsageResponse](
+			httpClient,
+			baseURL+PeerStreamUsageProcedure,
+			connect.WithSchema(peerMethods.ByName("StreamUsage")),
+			connect.WithClientOptions(opts...),
+		),
 		importLoad: connect.NewClient[v1.ImportLoadRequest, v1.ImportLoadResponse](
 			httpClient,
 			baseURL+PeerImportLoadProcedure,
@@ -1744,6 +1754,7 @@ type peerClient struct {
 	export       *connect.Client[v1.PeerExportRequest, v1.PeerExportResponse]
 	resetToken   *connect.Client[v1.PeerResetTokenRequest, v1.PeerResetTokenResponse]
 	senders      *connect.Client[v1.PeerSendersRequest, v1.PeerSendersResponse]
+	streamUsage  *connect.Client[v1.PeerStreamUsageRequest, v1.PeerStreamUsageResponse]
 	importLoad   *connect.Client[v1.ImportLoadRequest, v1.ImportLoadResponse]
 	eraseNames   *connect.Client[v1.EraseNamesRequest, v1.EraseNamesResponse]
 }
@@ -1820,6 +1831,15 @@ func (c *peerClient) Senders(ctx context.Context, req *v1.PeerSendersRequest) (*
 	return nil, err
 }
 
+// StreamUsage calls dmt.v1.Peer.StreamUsage.
+func (c *peerClient) StreamUsage(ctx context.Context, req *v1.PeerStreamUsageRequest) (*v1.PeerStreamUsageResponse, error) {
+	response, err := c.streamUsage.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // ImportLoad calls dmt.v1.Peer.ImportLoad.
 func (c *peerClient) ImportLoad(ctx context.Context, req *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error) {
 	response, err := c.importLoad.CallUnary(ctx, connect.NewRequest(req))
@@ -1859,6 +1879,8 @@ type PeerHandler interface {
 	ResetToken(context.Context, *v1.PeerResetTokenRequest) (*v1.PeerResetTokenResponse, error)
 	// Senders returns the outcomes that this member has counted.
 	Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error)
+	// StreamUsage returns the live streams by metric name, which only the leader knows for OTLP.
+	StreamUsage(context.Context, *v1.PeerStreamUsageRequest) (*v1.PeerStreamUsageResponse, error)
 	// ImportLoad tells the leader whether this member keeps up with an import.
 	ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error)
 	// EraseNames makes the leader erase the names that have no values left, before a member compacts its
@@ -1921,6 +1943,12 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 		connect.WithSchema(peerMethods.ByName("Senders")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerStreamUsageHandler := connect.NewUnaryHandlerSimple(
+		PeerStreamUsageProcedure,
+		svc.StreamUsage,
+		connect.WithSchema(peerMethods.ByName("StreamUsage")),
+		connect.WithHandlerOptions(opts...),
+	)
 	peerImportLoadHandler := connect.NewUnaryHandlerSimple(
 		PeerImportLoadProcedure,
 		svc.ImportLoad,
@@ -1951,6 +1979,8 @@ func NewPeerHandler(svc PeerHandler, opts ...connect.HandlerOption) (string, htt
 			peerResetTokenHandler.ServeHTTP(w, r)
 		case PeerSendersProcedure:
 			peerSendersHandler.ServeHTTP(w, r)
+		case PeerStreamUsageProcedure:
+			peerStreamUsageHandler.ServeHTTP(w, r)
 		case PeerImportLoadProcedure:
 			peerImportLoadHandler.ServeHTTP(w, r)
 		case PeerEraseNamesProcedure:
@@ -1994,6 +2024,10 @@ func (UnimplementedPeerHandler) ResetToken(context.Context, *v1.PeerResetTokenRe
 
 func (UnimplementedPeerHandler) Senders(context.Context, *v1.PeerSendersRequest) (*v1.PeerSendersResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.Senders is not implemented"))
+}
+
+func (UnimplementedPeerHandler) StreamUsage(context.Context, *v1.PeerStreamUsageRequest) (*v1.PeerStreamUsageResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Peer.StreamUsage is not implemented"))
 }
 
 func (UnimplementedPeerHandler) ImportLoad(context.Context, *v1.ImportLoadRequest) (*v1.ImportLoadResponse, error) {
