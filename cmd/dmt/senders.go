@@ -12,7 +12,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
+	"github.com/distributed-median-tracker/dmt/internal/server/senders"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
@@ -21,8 +23,8 @@ const maxNameColumnBytes = 100
 
 type sendersArgs struct {
 	cli.RequestFlags
-	name string
-	all  bool
+	name, node string
+	all        bool
 }
 
 func newSendersCmd(s cli.Streams) *cobra.Command {
@@ -34,7 +36,10 @@ func newSendersCmd(s cli.Streams) *cobra.Command {
 rejected writes of all protocols, and the losses on nodes, by metric name and reason.
 Problems come first, and their remedies follow the table. Each member counts from its
 start. With NAME, it also lists the rejected requests that may have held that metric.
-NAME may be spelt as by its sender, such as http.server.duration or latency_bucket.
+
+NAME is a metric name, a node, or a pattern of either, with *, ? and [a-z]. A name may be
+spelt as by its sender, such as http.server.duration or latency_bucket. A problem has a
+line for each node. An expected outcome adds up all nodes, and is found only by its example.
 
 Outcomes:
   counted    the point's new values are stored
@@ -47,7 +52,7 @@ Outcomes:
 The effect is expected, suspect (counts may be wrong) or loss (values are missing).
 The lag is the age of the example point when it was processed. The reasons clock_behind
 and clock_ahead name a node with a wrong clock, and their lag is that clock's error.`,
-		Example: "  dmt senders\n  dmt senders http_request_duration_seconds\n  dmt senders --json",
+		Example: "  dmt senders\n  dmt senders http_request_duration_seconds\n  dmt senders 'http_*' --node web-1\n  dmt senders --json",
 		Args:    cli.AtMost("NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
@@ -55,10 +60,14 @@ and clock_ahead name a node with a wrong clock, and their lag is that clock's er
 					return cli.Usagef("NAME is empty")
 				}
 			}
+			if cmd.Flags().Changed("node") && a.node == "" {
+				return cli.Usagef("--node is empty")
+			}
 			return runSenders(cmd.Context(), s, a)
 		},
 	}
-	cmd.Flags().BoolVar(&a.all, "all", false, "list and explain every routine row, instead of adding them up if there are many")
+	cmd.Flags().BoolVar(&a.all, "all", false, "list every node and explain every routine row, instead of adding them up if there are many")
+	cmd.Flags().StringVar(&a.node, "node", "", "show only this `node`, or the nodes that match this pattern")
 	a.Flags(cmd)
 	a.AllowLongResponses(cmd)
 	a.PartialFlag(cmd, &a.Output)
@@ -67,16 +76,18 @@ and clock_ahead name a node with a wrong clock, and their lag is that clock's er
 
 func runSenders(ctx context.Context, s cli.Streams, a *sendersArgs) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		res, err := clienthook.Of(c).Senders(ctx, a.name)
+		res, err := senders.Fetch(&dmtv1.SendersRequest{Name: a.name, Node: a.node}, func(req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
+			return clienthook.Of(c).Senders(ctx, req.GetName(), req.GetNode())
+		})
 		if err != nil {
 			return err
 		}
-		view := senderview.New(res, a.all || a.name != "" || a.Format != "table", a.Time)
+		view := senderview.New(res, a.all || a.name != "" || a.node != "" || a.Format != "table", a.Time)
 		if view.Folded {
 			view.Notes = append(view.Notes, "Routine rows are added up: pass a NAME or --all to list them.")
 		}
 		if len(view.Rows) == 0 {
-			view.Notes = append(view.Notes, "No outcomes were found.")
+			view.Notes = append(view.Notes, senderview.DescribeEmpty(a.name, a.node))
 		}
 		if a.Format != "json" {
 			defer cli.Notef(s.Err, "%s", strings.Join(view.Notes, "\n"))
@@ -112,6 +123,7 @@ func writeSendersText(w io.Writer, rows []senderview.Row) error {
 func sendersCSVTable(o *cli.Output, res *dmtv1.SendersResponse) cli.Table {
 	t := cli.Table{Header: []string{
 		"name", "outcome", "reason", "effect", "continuing", "points", "values", "requests", "last", "lag_ms", "metric", "node", "remedy",
+		"nodes",
 	}}
 	for _, r := range res.GetOutcomes() {
 		lag := ""
@@ -120,7 +132,8 @@ func sendersCSVTable(o *cli.Output, res *dmtv1.SendersResponse) cli.Table {
 		}
 		t.Add(r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect(), fmt.Sprint(r.GetContinuing()),
 			fmt.Sprint(r.GetPoints()), fmt.Sprint(r.GetValues()), fmt.Sprint(r.GetRequests()),
-			o.Time(r.GetLast().GetSeconds()), lag, r.GetMetric(), r.GetNode(), r.GetRemedy())
+			o.Time(r.GetLast().GetSeconds()), lag, r.GetMetric(), r.GetNode(), r.GetRemedy(),
+			strings.Join(lists.Map(r.GetNodes(), (*dmtv1.NodeOutcome).GetNode), ","))
 	}
 	return t
 }

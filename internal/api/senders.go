@@ -1,7 +1,9 @@
 package api
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -13,6 +15,9 @@ import (
 // MaxClockSkew is the largest error of a client's clock that is not reported. Twice as much would put all
 // values into the wrong bucket.
 const MaxClockSkew = 5 * time.Second
+
+// MaxLossGap is the pause that ends a continuing loss. It must exceed the usual scrape and export intervals.
+const MaxLossGap = 5 * time.Minute
 
 // MaxLossReports is the most elements of IngestRequest.losses that a member reads.
 const MaxLossReports = 2048
@@ -68,5 +73,55 @@ func MergeOutcomes(a, b *dmtv1.SenderOutcome) *dmtv1.SenderOutcome {
 	sum.Values = outcome.AddValues(a.GetValues(), b.GetValues())
 	sum.Continuing = a.GetContinuing() || b.GetContinuing()
 	sum.AffectedNames = slices.Compact(slices.Sorted(slices.Values(append(sum.AffectedNames, a.GetAffectedNames()...))))
+	sum.Nodes = mergeNodeOutcomes(slices.Concat(a.GetNodes(), b.GetNodes()))
 	return sum
+}
+
+// mergeNodeOutcomes returns one element for each node, sorted by node. It reorders parts, but does not modify them.
+func mergeNodeOutcomes(parts []*dmtv1.NodeOutcome) (merged []*dmtv1.NodeOutcome) {
+	slices.SortFunc(parts, func(a, b *dmtv1.NodeOutcome) int {
+		return cmp.Or(strings.Compare(a.GetNode(), b.GetNode()), b.GetLast().AsTime().Compare(a.GetLast().AsTime()))
+	})
+
+	for i, p := range parts {
+		if i == 0 || parts[i-1].GetNode() != p.GetNode() {
+			merged = append(merged, proto.CloneOf(p))
+			continue
+		}
+
+		sum := merged[len(merged)-1]
+		sum.Points += p.GetPoints()
+		sum.Requests += p.GetRequests()
+		sum.Values = outcome.AddValues(sum.GetValues(), p.GetValues())
+	}
+	return merged
+}
+
+// OutcomeOfNodes returns a copy of a row that is reduced to some of its nodes. Its example is the latest of them.
+func OutcomeOfNodes(r *dmtv1.SenderOutcome, parts ...*dmtv1.NodeOutcome) *dmtv1.SenderOutcome {
+	latest := slices.MaxFunc(parts, func(a, b *dmtv1.NodeOutcome) int { return a.GetLast().AsTime().Compare(b.GetLast().AsTime()) })
+	sum := &dmtv1.SenderOutcome{
+		Name: r.GetName(), Outcome: r.GetOutcome(), Reason: r.GetReason(), Effect: r.GetEffect(), Remedy: r.GetRemedy(),
+		AffectedNames: r.GetAffectedNames(), NameFilter: r.NameFilter, Nodes: parts,
+		Last: latest.GetLast(), LagMs: latest.LagMs, Metric: latest.GetMetric(), Node: latest.GetNode(),
+	}
+	sum.Continuing = r.GetContinuing() && r.GetLast().AsTime().Sub(sum.GetLast().AsTime()) < MaxLossGap
+
+	for _, p := range parts {
+		sum.Points += p.GetPoints()
+		sum.Requests += p.GetRequests()
+		sum.Values = outcome.AddValues(sum.GetValues(), p.GetValues())
+	}
+	return sum
+}
+
+// HasUnlistedNodes reports whether a row has points or requests that it attributes to no node.
+func HasUnlistedNodes(r *dmtv1.SenderOutcome) bool {
+	if len(r.GetNodes()) == 0 {
+		hasOneNode := IsWrongClock(r) || r.GetRequests() == 0 && IsNodeLoss(r.GetOutcome(), r.GetReason())
+		return !hasOneNode || r.GetNode() == ""
+	}
+
+	listed := OutcomeOfNodes(r, r.GetNodes()...)
+	return listed.GetPoints() < r.GetPoints() || listed.GetRequests() < r.GetRequests()
 }

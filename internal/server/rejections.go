@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/senders"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // withRejectionSource records the route and client address of a request, which label its rejection
@@ -72,7 +71,11 @@ const maxSendersListings = 8
 
 // Senders lists the outcomes of histogram points and the rejected writes. It needs no leader.
 func (s *Server) Senders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
-	return s.listSenders(ctx, req)
+	res, err := s.listSenders(ctx, req)
+	if err != nil {
+		return nil, s.errMapper.Map(err)
+	}
+	return res, nil
 }
 
 func (s *Server) listSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
@@ -80,7 +83,12 @@ func (s *Server) listSenders(ctx context.Context, req *dmtv1.SendersRequest) (*d
 		return nil, err
 	}
 	defer s.sendersLimiter.release()
-	return s.senders.List(ctx, window.Metric(req.GetName()).Name()), auth.CallerOf(ctx).Recheck()
+
+	res, err := s.senders.List(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return res, auth.CallerOf(ctx).Recheck()
 }
 
 // Senders returns this member's own outcomes to another member.

@@ -40,7 +40,7 @@ type Client interface {
 	Reach(context.Context) (*dmtv1.StatusResponse, error)
 	Status(context.Context) (*dmtv1.StatusResponse, error)
 	Metrics(context.Context, *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error)
-	Senders(ctx context.Context, name string) (*dmtv1.SendersResponse, error)
+	Senders(ctx context.Context, name, node string) (*dmtv1.SendersResponse, error)
 	Usage(ctx context.Context, pattern, sort string, limit uint32) (*dmtv1.UsageResponse, error)
 	Quarantines(context.Context, window.Read) (*dmtv1.QuarantinesResponse, error)
 	Verification(ctx context.Context, id string) (*dmtv1.VerificationResponse, error)

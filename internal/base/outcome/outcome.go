@@ -72,11 +72,18 @@ type Key struct {
 	Effect Effect
 }
 
+// MaxNodes bounds the nodes that are listed for one Key. With fewer, a fleet hides more of its faulty hosts. More take
+// memory, and lengthen each listing.
+const MaxNodes = 100
+
 // Summary describes the points with one Key.
 type Summary struct {
 	Reason         Reason
 	Points, Values uint64
 	Example        Point
+
+	// ByNode divides the points of a problem among the first MaxNodes nodes. If it is nil, only the node of Example is known.
+	ByNode map[string]*Summary
 }
 
 // Tally summarises the outcomes of one request. The zero value is empty. It is not safe for
@@ -101,12 +108,41 @@ func (t *Tally) Add(r Reason, p Point) {
 		if t.summaries == nil {
 			t.summaries = make(map[Key]*Summary)
 		}
-		p.Metric, p.Node = window.Metric(strings.Clone(string(p.Metric))), strings.Clone(p.Node)
-		s = &Summary{Reason: r, Example: p}
-		t.summaries[Key{p.Metric.Name(), r.Kind, r.Code, r.Effect}] = s
+		s = &Summary{Reason: r, Example: p.clone()}
+		t.summaries[Key{s.Example.Metric.Name(), r.Kind, r.Code, r.Effect}] = s
 	}
+	s.count(p)
+
+	if r.Effect != Expected && p.Node != "" {
+		s.countForNode(p)
+	}
+}
+
+func (s *Summary) count(p Point) {
 	s.Points++
 	s.Values = AddValues(s.Values, p.Values)
+}
+
+func (s *Summary) countForNode(p Point) {
+	part := s.ByNode[p.Node]
+	if part == nil {
+		if len(s.ByNode) == MaxNodes {
+			return
+		}
+		if s.ByNode == nil {
+			s.ByNode = make(map[string]*Summary)
+		}
+
+		part = &Summary{Reason: s.Reason, Example: p.clone()}
+		s.ByNode[part.Example.Node] = part
+	}
+	part.count(p)
+}
+
+func (p Point) clone() Point {
+	p.Metric = window.Metric(strings.Clone(string(p.Metric)))
+	p.Node = strings.Clone(p.Node)
+	return p
 }
 
 // AddValues returns a+b, or the largest count on overflow. An ignored point can claim any count.

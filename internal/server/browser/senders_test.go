@@ -29,9 +29,14 @@ func TestSendersPage_ShowsNamesAsText(t *testing.T) {
 	eval[bool](b, `(document.querySelector('a[href="./senders"]').click(), true)`)
 	b.await(fmt.Sprintf("document.querySelector('#senders a')?.textContent == %q && !document.querySelector('img')", name))
 	send("second name")
-	b.awaitRefresh("document.querySelectorAll('#senders a').length == 2")
+	b.awaitRefresh("document.querySelectorAll('#senders td:first-child a').length == 2")
 	eval[bool](b, `(document.querySelector('#senders a').click(), true)`)
 	b.await(fmt.Sprintf("document.querySelector('h1').textContent == %q", "Senders of "+name))
-	b.await("document.querySelectorAll('#senders a').length == 1 && !document.querySelector('img')")
+	b.await("document.querySelectorAll('#senders td:first-child a').length == 1 && !document.querySelector('img')")
+
+	b.do(chromedp.Navigate(base + "/senders"))
+	eval[bool](b, `(document.querySelector('#senders td:last-child a').click(), true)`)
+	b.await(fmt.Sprintf("document.querySelector('h1').textContent == %q", "Senders on "+name))
+	b.await("document.querySelectorAll('#senders td:first-child a').length == 2 && !document.querySelector('img')")
 	b.checkConsoleClean()
 }

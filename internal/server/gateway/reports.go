@@ -93,15 +93,22 @@ func (g *Clusters) Senders(ctx context.Context, req *dmtv1.SendersRequest) (*dmt
 
 // ListSenders implements Senders. The ID of each member begins with the name of its cluster.
 func (g *Clusters) ListSenders(ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
+	if err := senders.CheckSearch(req); err != nil {
+		return nil, err
+	}
 	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
+	fetch := func(c dmtv1connect.TrackerClient, ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
+		return senders.Fetch(req, func(req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) { return c.Senders(ctx, req) })
+	}
 
-	all := new(dmtv1.SendersResponse)
-	err := callEach(ctx, s, query.Stale, req, dmtv1connect.TrackerClient.Senders, func(name string, res *dmtv1.SendersResponse) {
+	all := &dmtv1.SendersResponse{UnsearchableRows: new(uint32)}
+	err := callEach(ctx, s, query.Stale, req, fetch, func(name string, res *dmtv1.SendersResponse) {
 		for _, m := range res.GetMembers() {
 			m.Id = name + "/" + m.GetId()
 		}
 		all.Members = append(all.Members, res.GetMembers()...)
 		all.Outcomes = append(all.Outcomes, res.GetOutcomes()...)
+		*all.UnsearchableRows += res.GetUnsearchableRows()
 	})
 
 	all.Outcomes = senders.Merge(all.Outcomes)

@@ -86,6 +86,11 @@ func (t *Table) ForgetDeleted(emptyNames []string) {
 			if r.reason.Kind == outcome.Rejected {
 				r.reason.Remedy = ""
 			}
+
+			maps.DeleteFunc(r.parts, func(node string, _ *part) bool { return t.isNodeDeleted(name, node) })
+			for _, p := range r.parts {
+				p.example.Metric = ""
+			}
 		}
 	}
 }

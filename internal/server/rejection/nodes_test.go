@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -103,7 +104,7 @@ func TestTable_LossContinuesOnlyOnOneNode(t *testing.T) {
 			}
 
 			// A new loss of another node does not revive an old streak.
-			time.Sleep(MaxLossGap)
+			time.Sleep(api.MaxLossGap)
 			addNodeLoss(table, "m", "new")
 			if rows := table.Rows("m", true); rows[0].GetContinuing() {
 				t.Errorf("%d nodes: after a pause, notable rows = %v, want no continuing loss", nodes, rows)

@@ -186,14 +186,16 @@ func (p *Reporter) Wrap(next http.Handler) http.Handler {
 	})
 }
 
-// addFailedWrite adds a write that was rejected whole to the table. It is no loss if the sender retries.
+// addFailedWrite adds a write that was rejected whole to the table.
 func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.RejectionSummary, status int) {
 	s := &outcome.Summary{Reason: outcome.Rejection(p.reasonAsMetricLabel(rejected.Reason), rejected.Message)}
 
 	write := rec.write
 	write.isGenuine = write.isGenuine || rejected.Reason == api.ReasonTooLarge // junk is small
 	if rec.isRetried(status) {
-		s.Reason.Effect = outcome.Expected
+		// Most senders retry, so queries do not warn. But a member cannot tell which ones give up.
+		s.Reason.Effect = outcome.Suspect
+		s.Reason.Remedy = "the values are lost unless the sender retries: " + s.Reason.Remedy
 		write = failedWrite{}
 	} else if rec.onlyPoint.Metric != "" {
 		if p.Table.markRejected(rec.faultyBatch) {

@@ -76,7 +76,7 @@ func TestTable_DetectsContinuingLoss(t *testing.T) {
 			if got := table.Rows("m0", false)[0].GetContinuing(); got != want {
 				t.Errorf("%v, %d times every %v: continuing = %v, want %v", effect, times, interval, got, want)
 			}
-			time.Sleep(MaxLossGap)
+			time.Sleep(api.MaxLossGap)
 			if table.Rows("m0", false)[0].GetContinuing() {
 				t.Errorf("%v, %d times every %v: still continuing after a pause", effect, times, interval)
 			}
@@ -129,7 +129,7 @@ func TestReporter_ListsFailedWrites(t *testing.T) {
 	f(true, denied, 0, "bad_token loss 1")
 	f(false, denied, 0, "")
 	f(true, denied, 2, "") // the leader lists histogram points
-	f(true, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: "overload", RetryAfterMs: 1}, "wait"), 0, "overload expected 1")
+	f(true, api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: "overload", RetryAfterMs: 1}, "wait"), 0, "overload suspect 1")
 }
 
 func FuzzTable_AcceptsAnyText(f *testing.F) {

@@ -96,6 +96,14 @@ func (v *View) Local(req *dmtv1.PeerSendersRequest) *dmtv1.PeerSendersResponse {
 	rows := v.table.Rows(req.GetName(), req.GetNotableOnly())
 	if req.GetNotableOnly() {
 		rows = digest(rows)
+	} else {
+		if s, err := parseSearch(req.GetSearch()); err == nil { // a later release may know more patterns
+			found, unsearchable := s.split(rows)
+			rows = append(found, unsearchable...)
+		}
+		for _, r := range rows {
+			r.NameFilter = nil // it is large, and has been applied
+		}
 	}
 	return &dmtv1.PeerSendersResponse{Outcomes: rows, Since: timestamppb.New(v.table.Since())}
 }
@@ -145,55 +153,54 @@ func (v *View) Run(ctx context.Context) {
 	}
 }
 
-// List returns the merged rows of all members for a name, or for all names if it is empty. The name may be spelt as by
-// its sender.
-func (v *View) List(ctx context.Context, name string) *dmtv1.SendersResponse {
-	stored := name
-	if m, err := intake.Metric(name, nil); err == nil {
-		stored = m.Name()
-	}
-	histogram := stored
-	if i := strings.LastIndexByte(stored, '_'); i > 0 && slices.Contains([]string{"_bucket", "_count", "_sum"}, stored[i:]) {
-		histogram = stored[:i]
+// List returns the merged rows of all members that a search finds, or a *window.InputError.
+func (v *View) List(ctx context.Context, search *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
+	s, err := parseSearch(search)
+	if err != nil {
+		return nil, err
 	}
 
-	var asSpelt, ofHistogram *dmtv1.SendersResponse
-	var calls sync.WaitGroup
-	if name != stored { // a name that was rejected is listed unmapped
-		calls.Go(func() { asSpelt = v.listRowName(ctx, name) })
-	}
-	if histogram != stored {
-		calls.Go(func() { ofHistogram = v.listRowName(ctx, histogram) })
-	}
-	res := v.listRowName(ctx, stored)
-	calls.Wait()
-
-	hasName := func(r *dmtv1.SenderOutcome) bool { return r.GetName() != "" }
-	if !slices.ContainsFunc(res.GetOutcomes(), hasName) && slices.ContainsFunc(ofHistogram.GetOutcomes(), hasName) {
-		res = ofHistogram
-	}
-	if named := slices.DeleteFunc(asSpelt.GetOutcomes(), func(r *dmtv1.SenderOutcome) bool { return !hasName(r) }); len(named) > 0 {
-		res.Outcomes = Merge(append(res.Outcomes, named...))
-	}
-	return res
-}
-
-// listRowName is List for exactly the name that the rows have.
-func (v *View) listRowName(ctx context.Context, name string) *dmtv1.SendersResponse {
-	req := &dmtv1.PeerSendersRequest{Name: rejection.RowName(name)}
+	req := &dmtv1.PeerSendersRequest{Search: search}
 	res := &dmtv1.SendersResponse{}
+	var rows []*dmtv1.SenderOutcome
 	for _, t := range append(v.fetchTables(ctx, req), memberTable{id: v.raftNode.ID(), response: v.Local(req)}) {
-		member, rows := &dmtv1.SendersMember{Id: t.id, State: "ok", Since: t.response.GetSince()}, t.response.GetOutcomes()
+		member := &dmtv1.SendersMember{Id: t.id, State: "ok", Since: t.response.GetSince()}
 		if connect.CodeOf(t.err) == connect.CodeUnimplemented {
 			member.State = "too_old"
 		} else if t.err != nil {
-			member.State, rows = "unreachable", (*v.copies.Load())[t.id].find(name)
+			member.State = "unreachable"
+			rows = append(rows, (*v.copies.Load())[t.id].find("")...)
 		}
-		res.Members, res.Outcomes = append(res.Members, member), append(res.Outcomes, rows...)
+		res.Members = append(res.Members, member)
+		rows = append(rows, t.response.GetOutcomes()...)
 	}
 	slices.SortFunc(res.Members, func(a, b *dmtv1.SendersMember) int { return strings.Compare(a.GetId(), b.GetId()) })
-	res.Outcomes = mergeVisibleRows(auth.CallerOf(ctx), name, res.Outcomes)
-	return res
+
+	res.Outcomes, res.UnsearchableRows = s.runForCaller(auth.CallerOf(ctx), rows)
+	return res, nil
+}
+
+// runForCaller is run with merged rows. It first removes the rows that the caller may not see, so that they cannot
+// influence the result.
+func (s search) runForCaller(caller *auth.Caller, rows []*dmtv1.SenderOutcome) (found []*dmtv1.SenderOutcome, unsearchableCount *uint32) {
+	// A token with limits sees a row without a name only as a part of one of its names, and never learns its nodes.
+	var owner string
+	canSee := func(name string) bool { return caller.CanSee(window.Metric(name)) }
+	if i := slices.IndexFunc(s.names, canSee); i >= 0 && s.pattern == nil && s.node.text == "" {
+		owner = s.names[i]
+	}
+
+	if caller.Scoped {
+		rows = slices.DeleteFunc(rows, func(r *dmtv1.SenderOutcome) bool {
+			if r.GetName() == "" {
+				return owner == "" || !rejection.MayAffect(r, owner)
+			}
+			return !canSee(r.GetName())
+		})
+	}
+
+	found, unsearchable := s.run(rows)
+	return mergeVisibleRows(caller, owner, found), &unsearchable
 }
 
 // Merge adds up the rows of several clusters, and sorts them by importance.
@@ -247,6 +254,7 @@ func redact(r *dmtv1.SenderOutcome) {
 	if isShared {
 		r.Metric = ""
 		r.Node = ""
+		r.Nodes = nil
 		r.LagMs = nil
 		r.AffectedNames = nil
 	}
@@ -259,7 +267,7 @@ func redact(r *dmtv1.SenderOutcome) {
 
 // isContinuing checks the time again, because the row may be an old copy from an unreachable member.
 func isContinuing(r *dmtv1.SenderOutcome) bool {
-	return r.GetContinuing() && time.Since(r.GetLast().AsTime()) < rejection.MaxLossGap
+	return r.GetContinuing() && time.Since(r.GetLast().AsTime()) < api.MaxLossGap
 }
 
 func isRecentProblem(r *dmtv1.SenderOutcome) bool {

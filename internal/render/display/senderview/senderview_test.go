@@ -35,3 +35,26 @@ func TestLosingNames_Abbreviates(t *testing.T) {
 		t.Errorf("LosingNames = %q, want %q", got, want)
 	}
 }
+
+func TestNew_ListsTheNodesOfAProblem(t *testing.T) {
+	f := func(listed int, points uint64, all bool, want string) {
+		t.Helper()
+		r := &dmtv1.SenderOutcome{Name: "m", Outcome: "ignored", Effect: "loss", Points: points, Node: "z", Remedy: "!"}
+		for i := range listed {
+			r.Nodes = append(r.Nodes, &dmtv1.NodeOutcome{Node: string(rune('a' + i)), Points: 1})
+		}
+
+		table := New(&dmtv1.SendersResponse{Outcomes: []*dmtv1.SenderOutcome{r}}, all, func(int64) string { return "" })
+		got := ""
+		for _, row := range table.Rows {
+			got += row.Example + row.Points + row.Remedy + " "
+		}
+		if got += fmt.Sprint(len(table.Notes), " notes"); got != want {
+			t.Errorf("%d of %d nodes: rows = %s, want %s", listed, points, got, want)
+		}
+	}
+	f(3, 3, false, "a1 b1 c1! 0 notes")
+	f(2, 7, false, "a1 b1 (unlisted nodes, such as z)5! 1 notes")
+	f(11, 11, false, "a1 b1 c1 d1 e1 f1 g1 h1 i1 (2 more nodes; search for the name or a node)2! 0 notes")
+	f(11, 11, true, "a1 b1 c1 d1 e1 f1 g1 h1 i1 j1 k1! 0 notes")
+}
