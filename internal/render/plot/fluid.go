@@ -1,6 +1,9 @@
 package plot
 
-import "strconv"
+import (
+	"fmt"
+	"strconv"
+)
 
 // This file draws fluid charts, which stretch to the width of their HTML container while their text
 // keeps its size.
@@ -14,15 +17,29 @@ import "strconv"
 // value makes the SVG longer.
 const fluidWidth = 1800
 
-// fluidTickSets are the sets of time labels for narrow, medium and wide screens. The media queries
-// in fluidStyle show exactly one set.
+// fluidTickSets are the sets of time labels for the widths of the screen, of which fluidStyle shows exactly one. Each
+// is laid out for its narrowest screen. Its labels only move apart on a wider one.
 var fluidTickSets = []struct {
-	class    string
-	maxTicks int
-}{{"dmt-narrow", 3}, {"dmt-medium", 7}, {"dmt-wide", 14}}
+	class           string
+	minScreenPixels int
+	containerPixels float64 // that screen without the page's margins and a scroll bar; the first set is for 320 pixels
+}{
+	{"dmt-tiny", 0, 288},
+	{"dmt-narrow", 380, 348}, // phones have no scroll bar
+	{"dmt-small", 560, 510},
+	{"dmt-medium", 860, 805},
+	{"dmt-wide", 1300, 1230},
+}
 
-const fluidStyle = `.dmt-stretched path{vector-effect:non-scaling-stroke}
-@media (min-width:720px){.dmt-narrow{display:none}}@media (max-width:719.9px),(min-width:1300px){.dmt-medium{display:none}}@media (max-width:1299.9px){.dmt-wide{display:none}}`
+// fluidStyle returns the CSS of a fluid chart.
+func fluidStyle() string {
+	css := ".dmt-stretched path{vector-effect:non-scaling-stroke}\n"
+	for i, set := range fluidTickSets[1:] {
+		css += fmt.Sprintf("@media (min-width:%dpx){.%s{display:none}}@media not all and (min-width:%[1]dpx){.%[3]s{display:none}}",
+			set.minScreenPixels, fluidTickSets[i].class, set.class)
+	}
+	return css
+}
 
 // formatX formats an x coordinate or a width: as a percentage if SVGOptions.Fluid is set, otherwise
 // in pixels.
@@ -56,14 +73,18 @@ func (d *svgBuilder) drawInLegendCoordinates(draw func()) {
 // drawResponsiveTimeTicks draws one set of time axis labels for each class of screen width.
 func (d *svgBuilder) drawResponsiveTimeTicks() {
 	for _, set := range fluidTickSets {
+		// The chart has a margin only on the left.
+		width := max(1, set.containerPixels-d.cssLeftMarginPixels)
+		axis := labelRow{from: -d.cssLeftMarginPixels, to: width - 2, gap: labelGapPixels}
+
 		d.printf(`<g class="%s">`+"\n", set.class)
-		for _, t := range timeTicks(d.Span, d.opts.Zone, set.maxTicks) {
-			x, anchor := d.timeToX(t.unixSeconds), "middle"
-			if fluidWidth-x < fluidWidth/float64(4*set.maxTicks) {
-				anchor = "end" // right-align the label, because the chart has no right margin
+		for _, l := range fitTimeLabels(axis, width, d.Span, d.opts.Zone) {
+			x, attrs := d.formatX(l.x/width*fluidWidth), mutedTextAttrs+` text-anchor="middle"`
+			if l.shift != 0 {
+				attrs += ` dx="` + formatPixels(l.shift) + `"`
 			}
-			d.printf(`<rect x="%s" y="%s" width="1" height="5" %s/>`, d.formatX(x), formatPixels(d.bottom), mutedTextAttrs)
-			d.drawTextAt(d.formatX(x), d.bottom+18, mutedTextAttrs+` text-anchor="`+anchor+`"`, t.label)
+			d.printf(`<rect x="%s" y="%s" width="1" height="5" %s/>`, x, formatPixels(d.bottom), mutedTextAttrs)
+			d.drawTextAt(x, d.bottom+18, attrs, l.text)
 		}
 		d.WriteString("</g>\n")
 	}

@@ -178,7 +178,11 @@ func (h Heatmap) SVG(o SVGOptions) []byte {
 	if largestCount > 1 {
 		legend = "1 to " + legend
 	}
-	d.drawHeatLegend(5, legend)
+	d.drawInLegendCoordinates(func() {
+		const barPixels = 5 * heatLevels
+		d.drawColourBar(12, 32, barPixels)
+		d.drawText(12+barPixels+8, 42, mutedTextAttrs, legend)
+	})
 	d.drawHoverAreas(h.encodeRowsForScript(bounds), func(i int) (string, string) {
 		return "values " + display.GroupThousands(strconv.FormatUint(h.series.Points[i].Count, 10)), encodeCellsForScript(cells[i])
 	})
@@ -248,14 +252,12 @@ func (d *svgBuilder) writeHeatStyle() {
 	d.WriteString("}</style>\n")
 }
 
-// drawHeatLegend draws the colour scale, with a width in pixels for each level, and a text after it.
-func (d *svgBuilder) drawHeatLegend(width int, text string) {
-	d.drawInLegendCoordinates(func() {
-		for level := 1; level <= heatLevels; level++ {
-			d.printf(`<rect x="%d" y="32" width="%d" height="11" %s/>`+"\n", 12+width*(level-1), width, heatCellAttrs(level))
-		}
-		d.drawText(float64(12+width*heatLevels+8), 42, mutedTextAttrs, text)
-	})
+// drawColourBar draws the colours of all levels side by side. width is a multiple of heatLevels.
+func (d *svgBuilder) drawColourBar(x, y, width int) {
+	each := width / heatLevels
+	for level := 1; level <= heatLevels; level++ {
+		d.printf(`<rect x="%d" y="%d" width="%d" height="11" %s/>`+"\n", x+each*(level-1), y, each, heatCellAttrs(level))
+	}
 }
 
 // encodeRowsForScript describes the heat map's rows in JSON, for the web UI's script. Each row,

@@ -91,14 +91,14 @@ func (d *svgBuilder) drawEdgeLabels(labels []string) {
 	}
 	width := (d.right - d.left) / float64(max(1, len(labels)-1))
 	every := 1
-	for float64(every)*width < digitWidthPixels*float64(longest)+8 {
+	for float64(every)*width < digitWidthPixels*float64(longest)+labelGapPixels {
 		every++
 	}
+
+	row := d.newLabelRow()
+	row.gap /= 4 // a label at an end may have to move towards its neighbour
 	for i := 0; i < len(labels); i += every {
-		x := d.left + float64(float64(i)*width)
-		d.printf(`<path d="M%s %sv5" %s/>`+"\n", formatPixels(x), formatPixels(d.bottom), axisLineAttrs)
-		half := digitWidthPixels * float64(utf8.RuneCountInString(labels[i])) / 2
-		x = min(max(x, half+4), float64(d.opts.Width)-half-4)
-		d.drawText(x, d.bottom+18, mutedTextAttrs+` text-anchor="middle"`, labels[i])
+		row.add(float64(i)*width, labels[i])
 	}
+	d.drawLabels(row.labels, d.bottom)
 }

@@ -214,7 +214,7 @@ func (d *svgBuilder) writeHeader(description string) {
 	size, css := fmt.Sprintf(`viewBox="0 0 %d %d" width="%d"`, d.opts.Width, d.opts.Height, d.opts.Width), chartCSS
 	if d.opts.Fluid {
 		size = fmt.Sprintf(`style="margin-left:%spx;width:calc(100%% - %[1]spx);overflow:visible"`, formatPixels(d.cssLeftMarginPixels))
-		css += "\n" + fluidStyle
+		css += "\n" + fluidStyle()
 	}
 	d.printf(`<svg xmlns="http://www.w3.org/2000/svg" class="dmt-plot" %s height="%d" role="img" aria-labelledby="%s-title %s-desc" font-family="system-ui,-apple-system,'Segoe UI',Roboto,'DejaVu Sans',sans-serif" font-size="12">`+"\n",
 		size, d.opts.Height, d.opts.ID, d.opts.ID)
@@ -286,14 +286,7 @@ func (d *svgBuilder) drawAxes() {
 		d.drawResponsiveTimeTicks()
 		return
 	}
-	for _, t := range timeTicks(d.Span, d.opts.Zone, int(d.right-d.left)/80) {
-		x := d.timeToX(t.unixSeconds)
-		d.printf(`<path d="M%s %sv5" %s/>`+"\n", formatPixels(x), formatPixels(d.bottom), axisLineAttrs)
-		// Keep the labels at the ends inside the image.
-		half := digitWidthPixels * float64(len(t.label)) / 2
-		x = min(max(x, half+4), float64(d.opts.Width)-half-4)
-		d.drawText(x, d.bottom+18, mutedTextAttrs+` text-anchor="middle"`, t.label)
-	}
+	d.drawLabels(fitTimeLabels(d.newLabelRow(), d.right-d.left, d.Span, d.opts.Zone), d.bottom)
 }
 
 // drawCurves draws the quantile lines and bands. Each point is placed at the middle of its step. A

@@ -1,6 +1,7 @@
 package plot
 
 import (
+	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -23,10 +24,10 @@ var tickIntervals = func() []tickInterval {
 	for _, s := range []int64{1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 2 * 3600, 3 * 3600, 6 * 3600, 12 * 3600} {
 		list = append(list, tickInterval{seconds: s})
 	}
-	for _, d := range []int{1, 2, 7} {
+	for _, d := range []int{1, 2, 7, 14} {
 		list = append(list, tickInterval{seconds: int64(d) * 86400, days: d})
 	}
-	for _, m := range []int{1, 3, 6} {
+	for _, m := range []int{1, 2, 3, 6} {
 		list = append(list, tickInterval{seconds: int64(m) * 31 * 86400, months: m})
 	}
 	for tens := 1; tens <= 1000; tens *= 10 {
@@ -39,20 +40,66 @@ var tickIntervals = func() []tickInterval {
 
 // timeTicks returns ticks at round times in zone within span. It returns at most limit+1 ticks.
 func timeTicks(span window.Span, zone *time.Location, limit int) []timeTick {
-	p := tickIntervals[len(tickIntervals)-1]
-	for _, candidate := range tickIntervals {
-		if span.Seconds()/candidate.seconds <= int64(limit) {
-			p = candidate
-			break
+	return tickIntervals[finestInterval(span, limit)].ticks(span, zone)
+}
+
+// finestInterval returns the index of the shortest of the tickIntervals that span contains at most limit times.
+func finestInterval(span window.Span, limit int) int {
+	for i, iv := range tickIntervals {
+		if span.Seconds()/iv.seconds <= int64(limit) {
+			return i
 		}
 	}
+	return len(tickIntervals) - 1
+}
+
+const (
+	// timeTickPixels is the preferred minimum distance between time labels. Less looks crowded, and with
+	// more a phone has no room for the weeks of a month.
+	timeTickPixels = 72
+
+	// minTimeLabels is the number of labels that a time axis gets wherever they fit. With two, the
+	// reader has to extrapolate over most of the axis.
+	minTimeLabels = 3
+)
+
+// fitTimeLabels labels a time axis. axis has no labels yet, and width is the length of span in pixels.
+func fitTimeLabels(axis labelRow, width float64, span window.Span, zone *time.Location) []axisLabel {
+	limit := int(width / timeTickPixels)
+	enough := max(minTimeLabels, limit/2)
+
+	// Round intervals are far apart, so the preferred one may have too few ticks. A finer one then
+	// supplies as many as fit. Beyond three steps, that would add nothing.
+	var best []axisLabel
+	preferred := finestInterval(span, limit)
+	for i := preferred; i >= max(0, preferred-3) && len(best) < enough; i-- {
+		ticks := tickIntervals[i].ticks(span, zone)
+
+		// Dates come first, because a time of day could belong to any day without them.
+		row := axis
+		for _, wantsDates := range []bool{true, false} {
+			for _, t := range ticks {
+				if isDate := !strings.Contains(t.label, ":"); isDate == wantsDates {
+					row.add(width*float64(t.unixSeconds-span.From)/float64(max(1, span.Seconds())), t.label)
+				}
+			}
+		}
+		if len(row.labels) > len(best) {
+			best = row.labels
+		}
+	}
+	return best
+}
+
+// ticks returns the round times in zone within span.
+func (iv tickInterval) ticks(span window.Span, zone *time.Location) []timeTick {
 	var ticks []timeTick
 	last := span.From - 1
-	for t := p.firstTick(time.Unix(span.From, 0).In(zone)); t.Unix() <= span.To; t = p.nextTick(t) {
+	for t := iv.firstTick(time.Unix(span.From, 0).In(zone)); t.Unix() <= span.To; t = iv.nextTick(t) {
 		// Skip duplicates: when clocks are put forward, two wall-clock times can denote the same
 		// instant.
 		if unix := t.Unix(); unix > last {
-			ticks = append(ticks, timeTick{unix, p.tickLabel(t)})
+			ticks = append(ticks, timeTick{unix, iv.tickLabel(t)})
 			last = unix
 		}
 	}
@@ -64,16 +111,17 @@ func (iv tickInterval) firstTick(t time.Time) time.Time {
 	y, m, d := t.Date()
 	switch {
 	case iv.years > 0:
-		return time.Date(y-y%iv.years, 1, 1, 0, 0, 0, 0, t.Location())
+		return atWallClock(time.Date(y-y%iv.years, 1, 1, 0, 0, 0, 0, time.UTC), t.Location())
 	case iv.months > 0:
-		return time.Date(y, m-(m-1)%time.Month(iv.months), 1, 0, 0, 0, 0, t.Location())
-	case iv.days == 7: // weekly ticks fall on Mondays
-		return time.Date(y, m, d-(int(t.Weekday())+6)%7, 0, 0, 0, 0, t.Location())
+		return atWallClock(time.Date(y, m-(m-1)%time.Month(iv.months), 1, 0, 0, 0, 0, time.UTC), t.Location())
 	case iv.days > 0:
 		// Count days from the Unix epoch, so that the spacing continues across month boundaries.
 		midnight := time.Date(y, m, d, 0, 0, 0, 0, time.UTC).Unix()
+		if iv.days%7 == 0 {
+			midnight -= 4 * int64(window.Day) // weekly ticks fall on Mondays, and the epoch was a Thursday
+		}
 		since := midnight - (window.Day * window.Width(iv.days)).Floor(midnight)
-		return time.Date(y, m, d-int(since/int64(window.Day)), 0, 0, 0, 0, t.Location())
+		return atWallClock(time.Date(y, m, d-int(since/int64(window.Day)), 0, 0, 0, 0, time.UTC), t.Location())
 	}
 	return iv.floorTimeOfDay(t)
 }
@@ -94,13 +142,25 @@ func (iv tickInterval) floorTimeOfDay(t time.Time) time.Time {
 // changes.
 func (iv tickInterval) nextTick(t time.Time) time.Time {
 	y, m, d := t.Date()
+	var wall time.Time // the next tick as the zone's clocks show it
 	switch {
 	case iv.days > 0 || iv.months > 0 || iv.years > 0:
-		return time.Date(y+iv.years, m+time.Month(iv.months), d+iv.days, 0, 0, 0, 0, t.Location())
+		wall = time.Date(y+iv.years, m+time.Month(iv.months), d+iv.days, 0, 0, 0, 0, time.UTC)
 	case iv.seconds > 3600:
-		return time.Date(y, m, d, t.Hour(), t.Minute(), t.Second()+int(iv.seconds), 0, t.Location())
+		// Midnight has the date, so it stays a tick after a change of the clocks has moved the others.
+		wall = time.Date(y, m, d, min(t.Hour()+int(iv.seconds/3600), 24), 0, 0, 0, time.UTC)
+	default:
+		return t.Add(time.Duration(iv.seconds) * time.Second)
 	}
-	return t.Add(time.Duration(iv.seconds) * time.Second)
+	return atWallClock(wall, t.Location())
+}
+
+// atWallClock returns the time at which the clocks of zone show the date and hour of wall, which is in UTC. If they
+// skip that hour, the result is later. time.Date may return an earlier one, from which the ticks would never advance.
+func atWallClock(wall time.Time, zone *time.Location) time.Time {
+	t := time.Date(wall.Year(), wall.Month(), wall.Day(), wall.Hour(), 0, 0, 0, zone)
+	_, offset := t.Zone()
+	return t.Add(time.Duration(max(0, wall.Unix()-t.Unix()-int64(offset))) * time.Second)
 }
 
 // tickLabel formats t with only the fields that change from tick to tick.

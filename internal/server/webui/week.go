@@ -14,7 +14,7 @@ const (
 	weekParam = "week"
 
 	// weekHeight is in pixels. More would give a phone tall, thin cells, and less a desktop flat ones.
-	weekHeight = 232
+	weekHeight = 272
 )
 
 // weekView is the template data for the picture of the week.
