@@ -1,6 +1,6 @@
 // The charts. Hovering highlights the same time span in all of them. A click marks a step, and a
 // horizontal drag zooms in, with a mouse or by touch. A vertical touch drag scrolls the page
-// instead, and the browser then cancels the pointer.
+// instead, and the browser then cancels the pointer. A tap shows the tooltip that hovering would.
 
 const createOverlay = (kind) => {
   const element = document.createElement('div');
@@ -15,6 +15,11 @@ let hoveredSpan = null; // time span under the pointer: { from, to } in Unix sec
 let tooltipArea = null; // plot area in which the tooltip is shown
 let pointerHeight = null; // height of the pointer in that area, from 0 at the bottom to 1 at the top
 let dragStart = null; // start of the current drag: { area, x, time }
+let hoveredCell = null; // cell of the week under the pointer; it excludes hoveredSpan
+let lastMark = null; // pointerup event that marked a step
+
+const doubleClickMs = 500; // the default of Windows and macOS
+const doubleClickPixels = 24; // two taps of a finger can be this far apart
 
 // plotAreas returns the plot area of each chart, starting with the median chart.
 const plotAreas = () => [...document.querySelectorAll('.dmt-area')];
@@ -30,6 +35,18 @@ function timeAt(area, x) {
 function heightAt(area, y) {
   const box = area.getBoundingClientRect();
   return Math.min(1, Math.max(0, (box.bottom - y) / box.height));
+}
+
+// cellAt returns the cell of the week at the pointer. The nearest one counts, because a finger also hits
+// the gaps between them.
+function cellAt({ target, clientX, clientY }) {
+  const grid = target.closest?.('figure')?.querySelector('.dmt-cells');
+  if (!grid) return null;
+  const cells = grid.querySelectorAll('rect');
+  const first = cells[0].getBoundingClientRect(), last = cells[cells.length - 1].getBoundingClientRect();
+  const row = Math.round(6 * (clientY - first.top - first.height / 2) / (last.top - first.top));
+  const hour = Math.round(23 * (clientX - first.left - first.width / 2) / (last.left - first.left));
+  return row >= 0 && row < 7 && hour >= 0 && hour < 24 ? cells[24 * row + hour] : null;
 }
 
 const stepAt = (area, time) => stepsOf(area).find((s) => Number(s.dataset.from) <= time && time < Number(s.dataset.to));
@@ -51,10 +68,13 @@ function cellText(area, step) {
   return `\n${from === to ? from : `${from} to ${to}`}: ${count[0] === '~' ? 'about ' : ''}${n.toLocaleString('en')} (${share} %)`;
 }
 
-// updateTooltip highlights a time span and shows its tooltip. A null span hides both.
-function updateTooltip(span = hoveredSpan, area = tooltipArea) {
+// updateTooltip highlights a time span and shows its tooltip. A null span hides both. Without arguments, it
+// redraws the current tooltip, also that of a cell.
+function updateTooltip(span, area = tooltipArea) {
+  if (span === undefined && hoveredCell?.isConnected) return showCell(hoveredCell);
   const shown = plotAreas();
-  hoveredSpan = span;
+  hoveredCell = null;
+  if (span !== undefined) hoveredSpan = span;
   tooltipArea = shown.includes(area) ? area : shown[0];
   tooltip.hidden = !hoveredSpan || !tooltipArea;
   cursors.forEach((cursor, i) => {
@@ -66,11 +86,30 @@ function updateTooltip(span = hoveredSpan, area = tooltipArea) {
   if (hoveredSpan.from === hoveredSpan.to) tooltip.textContent = `${formatLocalTime(hoveredSpan.from)}\nno data`;
   else if (within.length === 1) tooltip.textContent = within[0].dataset.text + cellText(tooltipArea, within[0]);
   else tooltip.textContent = `${formatLocalTime(hoveredSpan.from)} to\n${formatLocalTime(hoveredSpan.to)}`;
-  const { left, right } = cursors[shown.indexOf(tooltipArea)].getBoundingClientRect();
-  const tooltipWidth = tooltip.offsetWidth, viewportWidth = document.documentElement.clientWidth;
-  const x = right + 12 + tooltipWidth < viewportWidth ? right + 12 : left - 12 - tooltipWidth;
-  const box = tooltipArea.getBoundingClientRect(), above = tooltipArea.dataset.rows && pointerHeight !== null ? (1 - pointerHeight) * (box.height - tooltip.offsetHeight) : 4;
-  Object.assign(tooltip.style, { left: `${Math.max(4, Math.min(x, viewportWidth - tooltipWidth - 4)) + scrollX}px`, top: `${box.top + above + scrollY}px` });
+  const box = tooltipArea.getBoundingClientRect(), followsPointer = tooltipArea.dataset.rows && pointerHeight !== null;
+  positionTooltip(cursors[shown.indexOf(tooltipArea)], (height) => box.top + (followsPointer ? (1 - pointerHeight) * (box.height - height) : 4));
+}
+
+// showCell highlights a cell of the week, and shows its tooltip above it, where no finger covers it.
+function showCell(cell) {
+  updateTooltip(null);
+  hoveredCell = cell;
+  const box = cell.getBoundingClientRect();
+  Object.assign(cursors[0].style, { left: `${box.left + scrollX}px`, width: `${box.width}px`, top: `${box.top + scrollY}px`, height: `${box.height}px` });
+  cursors[0].hidden = tooltip.hidden = false;
+  tooltip.textContent = cell.dataset.text;
+  positionTooltip(cursors[0], (height) => box.top > height + 8 ? box.top - height - 4 : box.bottom + 4);
+}
+
+// positionTooltip places the tooltip beside a highlight, within the screen. topFor returns its top for its height.
+function positionTooltip(cursor, topFor) {
+  // The previous position would limit the width, and a long name could exceed the screen.
+  const viewportWidth = document.documentElement.clientWidth;
+  Object.assign(tooltip.style, { left: 0, maxWidth: `${viewportWidth - 8}px` });
+
+  const { left, right } = cursor.getBoundingClientRect(), width = tooltip.offsetWidth;
+  const x = right + 12 + width < viewportWidth ? right + 12 : left - 12 - width;
+  Object.assign(tooltip.style, { left: `${Math.max(4, Math.min(x, viewportWidth - width - 4)) + scrollX}px`, top: `${topFor(tooltip.offsetHeight) + scrollY}px` });
 }
 
 // positionCursor places a highlight over the hovered time span in a plot area.
@@ -96,20 +135,26 @@ const markSpan = ({ from, to }) => navigate({ at: `${formatUrlTime(from)}/${form
 addEventListener('pointerdown', (event) => {
   const area = event.isPrimary && !event.button && areaOf(event);
   dragStart = area ? { area, x: event.clientX, time: timeAt(area, event.clientX) } : null;
+  const cell = cellAt(event);
   if (area) event.preventDefault(); // do not select text while dragging
+  else if (cell) showCell(cell);
   else updateTooltip(null);
 });
 
 const isDrag = (event) => Math.abs(event.clientX - dragStart.x) > 5;
+const isSecondClick = (event) => lastMark && event.timeStamp - lastMark.timeStamp < doubleClickMs &&
+  Math.hypot(event.clientX - lastMark.clientX, event.clientY - lastMark.clientY) < doubleClickPixels;
 
 addEventListener('pointermove', (event) => {
-  const area = dragStart?.area ?? areaOf(event);
+  const area = dragStart?.area ?? areaOf(event), cell = cellAt(event);
   if (area) {
     pointerHeight = heightAt(area, event.clientY);
     const time = timeAt(area, event.clientX), step = stepAt(area, time);
     if (dragStart && isDrag(event)) updateTooltip({ from: Math.min(dragStart.time, time), to: Math.max(dragStart.time, time) }, area);
     else updateTooltip(step ? spanOf(step) : { from: time, to: time }, area);
-  } else if (hoveredSpan && document.activeElement?.id !== 'picture') {
+  } else if (cell) {
+    showCell(cell);
+  } else if (hoveredCell || (hoveredSpan && document.activeElement?.id !== 'picture')) {
     updateTooltip(null);
   }
 });
@@ -121,10 +166,15 @@ addEventListener('pointerup', (event) => {
   if (zoomed) {
     updateTooltip(null);
     zoomTo({ from: Math.min(time, end), to: Math.max(time, end) });
+  } else if (isSecondClick(event)) {
+    // Steps are narrow and the first click can move the chart, so this one could mark another step.
   } else if (step) {
     pointerHeight = heightAt(area, event.clientY);
     updateTooltip(spanOf(step), area);
     markSpan(hoveredSpan);
+    lastMark = event;
+  } else {
+    updateTooltip({ from: end, to: end }, area);
   }
 });
 
@@ -152,11 +202,11 @@ main.addEventListener('keydown', (event) => {
 });
 addEventListener('resize', () => updateTooltip());
 
-// prepareCharts makes the median chart focusable for keyboard use. It moves each step's native
-// tooltip into a data attribute, from which updateTooltip displays it.
+// prepareCharts makes the median chart focusable for keyboard use. It moves the native tooltip of each
+// step and cell into a data attribute, from which updateTooltip displays it.
 function prepareCharts(page) {
   page.querySelector('#picture')?.setAttribute('tabindex', '0');
-  for (const step of page.querySelectorAll('.dmt-step')) {
+  for (const step of page.querySelectorAll('.dmt-step, .dmt-cells rect')) {
     step.dataset.text = step.textContent;
     step.replaceChildren();
   }
