@@ -28,7 +28,7 @@ var fluidTickSets = []struct {
 	{"dmt-narrow", 380, 348}, // phones have no scroll bar
 	{"dmt-small", 560, 510},
 	{"dmt-medium", 860, 805},
-	{"dmt-wide", 1300, 1230},
+	{"dmt-wide", 1200, 1137},
 }
 
 // fluidStyle returns the CSS of a fluid chart.

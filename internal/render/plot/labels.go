@@ -2,6 +2,7 @@ package plot
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"unicode/utf8"
 )
@@ -15,6 +16,7 @@ const labelGapPixels = 8
 type labelRow struct {
 	from, to float64     // the space for text
 	gap      float64     // the least space between labels
+	pitch    float64     // the least distance between ticks; it spaces labels of unequal lengths evenly
 	labels   []axisLabel // from left to right
 }
 
@@ -42,7 +44,7 @@ func (r *labelRow) add(x float64, text string) bool {
 		if k < i {
 			distance = -distance
 		}
-		if distance < half+other.halfWidth()+r.gap {
+		if distance < half+other.halfWidth()+r.gap || math.Abs(other.x-x) < r.pitch {
 			return false
 		}
 	}

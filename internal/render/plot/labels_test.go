@@ -60,7 +60,7 @@ func TestTimeAxis_HasEnoughLabelsAtAnyWidth(t *testing.T) {
 		from := parseUnix("2024-01-01 00:00:00") + r.Int64N(4*365*86400)
 		span := window.Span{From: from, To: from + int64(10*math.Pow(10, 8*r.Float64()))}
 		zone, isFluid := zones[r.IntN(len(zones))], r.IntN(4) > 0
-		screen := []int{320, 380, 390, 560, 860, 1300, 320 + r.IntN(2240)}[i%7]
+		screen := []int{320, 380, 390, 560, 860, 1200, 320 + r.IntN(2240)}[i%7]
 
 		labels, width := drawnTimeLabels(span, zone, screen, isFluid)
 		what := fmt.Sprintf("%v from %v at %d pixels, fluid %t: %v", time.Duration(span.Seconds())*time.Second, time.Unix(from, 0).In(zone), screen, isFluid, labels)
@@ -139,10 +139,10 @@ func TestWeek_LabelsItsColours(t *testing.T) {
 		}
 	}
 	f(mondayOf(7, 7), "median 7 ms")
-	f(mondayOf(100, 200), "100 ms|125 ms|150 ms|175 ms|200 ms|median")
-	f(mondayOf(1, 2), "1 ms|1.25 ms|1.5 ms|1.75 ms|2 ms|median")
-	f(mondayOf(-10, 10), "-10 ms|-5 ms|0 ms|5 ms|10 ms|median")
-	f(mondayOf(1, 10_000), "1 ms|10 ms|100 ms|1 s|10 s|median, log scale")
-	f(mondayOf(-10_000, -1), "-10 s|-1 s|-100 ms|-10 ms|-1 ms|median, log scale")
-	f(mondayOf(1001, 1004), "1.001 s|1.002 s|1.003 s|1.004 s|median")
+	f(mondayOf(100, 200), "100 ms|125 ms|150 ms|175 ms|200 ms|colour: median")
+	f(mondayOf(1, 2), "1 ms|1.25 ms|1.5 ms|1.75 ms|2 ms|colour: median")
+	f(mondayOf(-10, 10), "-10 ms|-5 ms|0 ms|5 ms|10 ms|colour: median")
+	f(mondayOf(1, 10_000), "1 ms|10 ms|100 ms|1 s|10 s|colour: median, log scale")
+	f(mondayOf(-10_000, -1), "-10 s|-1 s|-100 ms|-10 ms|-1 ms|colour: median, log scale")
+	f(mondayOf(1001, 1004), "1.001 s|1.002 s|1.003 s|1.004 s|colour: median")
 }

@@ -74,9 +74,12 @@ func fitTimeLabels(axis labelRow, width float64, span window.Span, zone *time.Lo
 	preferred := finestInterval(span, limit)
 	for i := preferred; i >= max(0, preferred-3) && len(best) < enough; i-- {
 		ticks := tickIntervals[i].ticks(span, zone)
+		row := axis
+		for _, t := range ticks {
+			row.pitch = max(row.pitch, digitWidthPixels*float64(len(t.label))+row.gap)
+		}
 
 		// Dates come first, because a time of day could belong to any day without them.
-		row := axis
 		for _, wantsDates := range []bool{true, false} {
 			for _, t := range ticks {
 				if isDate := !strings.Contains(t.label, ":"); isDate == wantsDates {

@@ -263,7 +263,7 @@ func (w *Week) SVG(o SVGOptions) []byte {
 
 	// A bar with labels shows the ends, which leaves room for the notes on a phone. A flat image has no bar.
 	if scale.hasRange() && d.bottom-d.top-weekBarHeightPixels >= 7*minLabelSpacingPixels {
-		legend = strings.Join(append([]string{display.QuantileName(w.quantile)}, notes...), ", ")
+		legend = strings.Join(append([]string{"colour: " + display.QuantileName(w.quantile)}, notes...), ", ")
 		d.bottom -= weekBarHeightPixels
 		y := int(d.bottom) + 30
 		d.drawColourBar(int(d.left), y, weekBarPixels)

@@ -103,7 +103,7 @@ func TestTimeAxis_IsReadableAtAnyWidth(t *testing.T) {
 	for _, window := range []string{"2025-12-01&to=2026-01-01", "2025-11-08&to=2025-12-08", "2025-12-01&to=2025-12-03", "2025-01-01&to=2026-01-01"} {
 		b.do(chromedp.Navigate(page + "&from=" + window))
 		b.await("plotAreas().length === 2")
-		for _, width := range []int64{320, 379, 380, 390, 560, 860, 1280, 1300} {
+		for _, width := range []int64{320, 379, 380, 390, 560, 860, 1200, 1280} {
 			b.do(chromedp.EmulateViewport(width, 800, chromedp.EmulateMobile))
 			b.await(fmt.Sprint("innerWidth === ", width))
 			if labels := eval[[]string](b, problems); len(labels) > 0 {
