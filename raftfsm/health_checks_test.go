@@ -357,6 +357,9 @@ func TestSkew_RejectsWrites(t *testing.T) {
 		if a := n.Status().Alarms; !slices.Contains(a, "clock_skew") {
 			t.Errorf("alarms = %v, want clock_skew", a)
 		}
+		if stop := n.Status().WriteStop; stop.Name != "clock_skew" {
+			t.Errorf("WriteStop = %v, want clock_skew", stop)
+		}
 	})
 }
 
@@ -374,6 +377,9 @@ func TestStall_FollowerRaisesAlarm(t *testing.T) {
 		time.Sleep(logstore.StallThreshold + 2*healthCheckInterval)
 		if a := leader.running().Status().Alarms; !slices.Contains(a, "disk_stalled") || !leader.running().IsLeader() {
 			t.Errorf("alarms of the leader: %v, want disk_stalled", a)
+		}
+		if stop := leader.running().Status().WriteStop; stop.Name != "" {
+			t.Errorf("WriteStop = %v, want none while a quorum can append", stop)
 		}
 		release()
 		time.Sleep(2 * healthCheckInterval)

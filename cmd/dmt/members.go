@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -24,7 +25,7 @@ func newMembersCmd(s cli.Streams) *cobra.Command {
 		Short: "List the members of the cluster",
 		Long: `Members lists the members as seen by the leader: their role, reachability, applied log
 index, free disk space and clock skew from the median. Unknown values are shown as "-".
-Without a leader, it shows the view of the member that responds.
+If no leader responds, it shows the view of the member that was asked.
 
 A member that lost its disk and restarted under its old ID appears as unreachable; "dmt
 status" explains the repair.
@@ -66,11 +67,13 @@ func runMembers(ctx context.Context, s cli.Streams, a *cli.RequestFlags) error {
 
 func membersTable(o *cli.Output, st *dmtv1.StatusResponse) cli.Table {
 	t := cli.Table{Header: []string{"id", "address", "role", "reachable", "applied_index", "free_disk", "clock_skew", "version"}}
+	// Only a leader measures the clock skew.
+	hasLeader := slices.ContainsFunc(st.GetMembers(), func(m *dmtv1.Member) bool { return m.GetLeader() && m.GetReachable() })
 	for _, m := range st.GetMembers() {
 		ifReachable := func(s string) string { return dashIfUnknown(o, s, m.GetReachable()) }
 		t.Add(m.GetId(), m.GetAddress(), memberRole(m), yesNo(m.GetReachable()), ifReachable(strconv.FormatUint(m.GetAppliedIndex(), 10)),
 			dashIfUnknown(o, o.Bytes(m.GetFreeDiskBytes()), m.GetReachable() && m.GetFreeDiskBytes() >= 0),
-			dashIfUnknown(o, fmt.Sprint(clockSkew(m)), m.GetReachable() && st.GetLeaderId() != ""), ifReachable(m.GetVersion()))
+			dashIfUnknown(o, fmt.Sprint(clockSkew(m)), m.GetReachable() && hasLeader), ifReachable(m.GetVersion()))
 	}
 	return t
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -27,39 +29,79 @@ func (s *Server) Status(ctx context.Context, req *dmtv1.StatusRequest) (*dmtv1.S
 		return s.localStatus(), nil
 	}
 
-	res := s.statusForCaller(ctx)
+	res := s.status(ctx, req.GetClusters())
 	if req.GetClusters() == api.ContactWrites {
 		res.MaxRequestsIsFinal = new(true)
 	}
 	return res, nil
 }
 
-// statusForCaller returns the cluster status. If the caller's token is limited to some metrics or
-// nodes, it omits the parts that could name other metrics or nodes.
+// statusForCaller returns the status for a page or a gateway.
 func (s *Server) statusForCaller(ctx context.Context) *dmtv1.StatusResponse {
-	res := s.clusterStatus(ctx)
+	return s.status(ctx, api.ContactAll)
+}
+
+// status returns the cluster status; contact is StatusRequest.clusters. If the caller's token is
+// limited to some metrics or nodes, it omits the parts that could name other metrics or nodes.
+func (s *Server) status(ctx context.Context, contact string) *dmtv1.StatusResponse {
+	res, silentLeader := s.clusterStatus(ctx)
+
+	// The tolerance is unknown unless a leader has checked every voter. Clients that ask only for
+	// the cluster's identity should not wait for a member that hangs.
+	if res.FailuresTolerated == nil && contact != api.ContactWrites && contact != api.ContactNone {
+		s.checkMembers(ctx, res.GetMembers(), silentLeader)
+	}
+
 	res.ContinuingLoss = s.senders.ContinuingLoss(ctx)
 	// alarms and limits may name metrics that the caller's token is not allowed to see
 	if auth.CallerOf(ctx).Scoped {
-		res.AlarmDetails, res.Warnings, res.Limits, res.Quarantines = nil, nil, nil, 0
+		res.AlarmDetails = slices.DeleteFunc(res.AlarmDetails, func(a *dmtv1.AlarmDetail) bool {
+			return !strings.HasPrefix(a.GetText(), raftfsm.WritesRejected)
+		})
+		res.Warnings, res.Limits, res.Quarantines = nil, nil, 0
 		res.PendingRemovals = 0
 	}
 	return res
 }
 
-func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
-	res := s.localStatus()
-	view := s.forwarder.Leader()
-	if view.Address == "" || view.Address == s.advertiseAddr {
-		return res
+// clusterStatus returns this member's status with the leader's view of the cluster, if there is one.
+// silentLeader is the ID of a leader that has been tried in vain, or "".
+func (s *Server) clusterStatus(ctx context.Context) (res *dmtv1.StatusResponse, silentLeader string) {
+	res = s.localStatus()
+	leader, address := res.GetLeaderId(), res.GetLeaderAddress()
+	if s.addLeaderView(ctx, res) {
+		return res, ""
 	}
-	leaderStatus, err := forward.Probe(ctx, s.forwarder, view.Address, &dmtv1.StatusRequest{}, dmtv1connect.TrackerClient.Status)
-	if err != nil {
+
+	// The wait for a leader that hangs may have outlasted the election of the next one.
+	res = s.localStatus()
+	if res.GetLeaderId() != leader && !s.addLeaderView(ctx, res) {
+		leader, address = res.GetLeaderId(), res.GetLeaderAddress()
+	}
+	if !slices.Contains(res.Alarms, "unreachable") {
 		res.Alarms = append(res.Alarms, "unreachable")
 		res.AlarmDetails = append(res.AlarmDetails, &dmtv1.AlarmDetail{Alarm: "unreachable", Text: fmt.Sprintf(
-			"the leader %s at %s did not respond to the status request of %s: try again", view.ID, view.Address, res.GetId())})
-		return res
+			"the leader %s at %s did not respond to the status request of %s: try again", leader, address, res.GetId())})
 	}
+
+	// A leader whose Raft heartbeats have just arrived may only be slow, so it deserves a health check.
+	if res.GetLeaderId() == leader && s.raftNode.Stats().SinceLeader < forward.ProbeTimeout {
+		return res, ""
+	}
+	return res, leader
+}
+
+// addLeaderView copies the facts that only the leader knows into a local status. It returns false if
+// another member leads, and does not respond.
+func (s *Server) addLeaderView(ctx context.Context, res *dmtv1.StatusResponse) bool {
+	if res.GetLeaderId() == "" || res.GetLeaderId() == res.GetId() {
+		return true
+	}
+	leaderStatus, err := forward.Probe(ctx, s.forwarder, res.GetLeaderAddress(), &dmtv1.StatusRequest{}, dmtv1connect.TrackerClient.Status)
+	if err != nil {
+		return false
+	}
+
 	res.Members = leaderStatus.GetMembers()
 	res.Alarms, res.AlarmDetails = leaderStatus.GetAlarms(), leaderStatus.GetAlarmDetails()
 	// The leader learns of this member's damage only with its next health check.
@@ -73,7 +115,26 @@ func (s *Server) clusterStatus(ctx context.Context) *dmtv1.StatusResponse {
 	res.LogHolds = leaderStatus.GetLogHolds()
 	res.Limits = leaderStatus.GetLimits()
 	res.WallClock, res.ClockAgreed = leaderStatus.GetWallClock(), leaderStatus.ClockAgreed
-	return res
+	return true
+}
+
+// checkMembers tries the members that are not listed as reachable, and updates those that respond. A
+// follower sends no periodic health checks, and a new leader may not have finished its first ones.
+func (s *Server) checkMembers(ctx context.Context, members []*dmtv1.Member, exceptID string) {
+	var wg sync.WaitGroup
+	for i, listed := range members {
+		if listed.GetReachable() || listed.GetId() == exceptID {
+			continue
+		}
+		wg.Go(func() {
+			if m := s.raftNode.CheckMember(ctx, listed.GetId()); m.Reachable {
+				// Leadership may have changed since the rest of the status was taken.
+				m.Leader = listed.GetLeader()
+				members[i] = membersToProto([]raftfsm.Member{m})[0]
+			}
+		})
+	}
+	wg.Wait()
 }
 
 // localStatus returns this member's own view of the cluster, without calling the leader.
@@ -87,6 +148,9 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		Alarms: st.Alarms, AlarmDetails: alarmsToProto(st.AlarmDetails), DataBytes: st.DataBytes, HeadBytes: st.HeadBytes, Version: s.version,
 		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()),
 		PendingRemovals: uint64(s.raftNode.Store().Stats().RemovalBacklog),
+	}
+	if stop := st.WriteStop; stop.Name != "" {
+		res.AlarmDetails = append(res.AlarmDetails, &dmtv1.AlarmDetail{Alarm: stop.Name, Text: stop.Text})
 	}
 	res.ReusableBytes = s.raftNode.Store().FreeBytes()
 	for _, h := range st.LogHolds {

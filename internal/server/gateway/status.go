@@ -175,7 +175,16 @@ func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 	res.ContinuingLoss = lists.SortedSet(append(res.ContinuingLoss, own.GetContinuingLoss()...))
 
 	for _, alarm := range own.GetAlarms() {
-		RaiseAlarm(res, alarm, "in cluster "+c.GetName())
+		place := "in cluster " + c.GetName()
+		before := len(res.AlarmDetails)
+		for _, d := range own.GetAlarmDetails() {
+			if d.GetAlarm() == alarm {
+				RaiseAlarm(res, alarm, place+": "+d.GetText())
+			}
+		}
+		if len(res.AlarmDetails) == before {
+			RaiseAlarm(res, alarm, place)
+		}
 	}
 }
 
