@@ -23,9 +23,16 @@ type healthView struct {
 type clusterView struct {
 	layoutView
 	healthView
+	Verdict           verdict
+	Clusters          []clusterVerdict // only on a gateway
 	Warnings          []string
 	Members           []memberRow
 	FailuresTolerated int // number of voter failures that the cluster tolerates; -1 if unknown
+}
+
+type clusterVerdict struct {
+	Name string
+	verdict
 }
 
 type memberRow struct {
@@ -33,7 +40,7 @@ type memberRow struct {
 	Bad                                                 bool
 }
 
-// clusterPage lists the alarms and the members. It works without a leader.
+// clusterPage says whether writes work, and lists the alarms and the members. It works without a leader.
 func (ui *UI) clusterPage(ctx context.Context, _ url.Values) (*renderedPage, error) {
 	status, err := ui.Status(ctx)
 	if err != nil {
@@ -41,10 +48,14 @@ func (ui *UI) clusterPage(ctx context.Context, _ url.Values) (*renderedPage, err
 	}
 	v := clusterView{layoutView: ui.newLayout("Cluster"), healthView: ui.newHealthView(status), Warnings: status.GetWarnings()}
 
-	if !ui.IsGateway {
+	if ui.IsGateway {
+		v.Verdict = judgeGateway(status)
+	} else {
+		v.Verdict = judgeCluster(status)
 		v.Members = memberRows("", status)
 	}
 	for _, c := range status.GetGateway().GetClusters() {
+		v.Clusters = append(v.Clusters, clusterVerdict{c.GetName(), judgeRemoteCluster(c)})
 		v.Members = append(v.Members, memberRows(c.GetName()+"/", c.GetStatus())...)
 		if c.GetStatus() == nil {
 			address := strings.Join(c.GetAddresses(), ", ")
@@ -53,7 +64,7 @@ func (ui *UI) clusterPage(ctx context.Context, _ url.Values) (*renderedPage, err
 	}
 
 	v.FailuresTolerated = -1
-	if n := status.FailuresTolerated; n != nil {
+	if n := status.FailuresTolerated; n != nil && !v.Verdict.Fails {
 		v.FailuresTolerated = int(*n)
 	}
 	return renderTemplate("cluster.html", v)
@@ -63,15 +74,26 @@ func (ui *UI) newHealthView(status *dmtv1.StatusResponse) healthView {
 	v := healthView{Alarms: alarmLines(status), Losing: senderview.LosingNames(status.GetContinuingLoss())}
 
 	members := countOf(len(status.GetMembers()), "member")
-	switch {
+	switch leader := respondingLeader(status); {
 	case ui.IsGateway:
 		v.Summary = "Gateway to " + countOf(len(ui.ClusterNames), "cluster")
-	case status.GetLeaderId() == "":
+	case leader == "":
 		v.Summary = members + ", no leader"
 	default:
-		v.Summary = members + ", leader " + status.GetLeaderId()
+		v.Summary = members + ", leader " + leader
 	}
 	return v
+}
+
+// respondingLeader returns the ID of the leader, or "" if there is none or it does not respond. A follower
+// names a dead leader until its election timeout.
+func respondingLeader(status *dmtv1.StatusResponse) string {
+	for _, m := range status.GetMembers() {
+		if m.GetLeader() && m.GetReachable() {
+			return m.GetId()
+		}
+	}
+	return ""
 }
 
 // countOf formats n followed by a noun, which gets a plural "s" unless n is 1.
@@ -101,10 +123,11 @@ func alarmLines(s *dmtv1.StatusResponse) []string {
 }
 
 func memberRows(prefix string, status *dmtv1.StatusResponse) (rows []memberRow) {
+	hasLeader := respondingLeader(status) != ""
 	for _, m := range status.GetMembers() {
 		line := newMemberRow(m)
 		line.ID = prefix + line.ID
-		if status.GetLeaderId() == "" {
+		if !hasLeader {
 			line.Skew = "-" // clock skew is unknown, because only a leader measures it
 		}
 		rows = append(rows, line)
@@ -122,6 +145,10 @@ func newMemberRow(m *dmtv1.Member) memberRow {
 		FreeDisk: fmt.Sprintf("%.1f GiB", float64(m.GetFreeDiskBytes())/(1<<30)),
 		Skew:     (time.Duration(m.GetClockSkewMs()) * time.Millisecond).String(),
 	}
+	if m.GetFreeDiskBytes() < 0 {
+		line.FreeDisk = "-"
+	}
+
 	switch {
 	case !m.GetReachable():
 		line.Role, line.Bad = "not reachable", true
