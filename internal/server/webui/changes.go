@@ -57,14 +57,14 @@ type changesView struct {
 }
 
 type changeRow struct {
-	pageLink     // the metric's graph around the change
-	ExplainLink  string
-	Change, When string
-	IsOngoing    bool // the values have risen, and not returned
-	Median, P99  struct{ Before, After string }
-	Mover        string // the label or node that moved most; may be empty
-	Trend        template.HTML
-	TrendTitle   string
+	pageLink      // the metric's graph around the change
+	ExplainLink   string
+	Change, When  string
+	IsOngoing     bool // the values have risen, and not returned
+	Median, P99   struct{ Before, After string }
+	Mover         string // the label or node that moved most; may be empty
+	Trend         template.HTML
+	TrendQuantile string
 }
 
 // disruptionRow describes a service that has stopped or is failing.
@@ -296,10 +296,10 @@ func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeR
 	before, after := c.Before.Span, c.After.Span
 	unit := plot.UnitOf(c.Name, c.Unit)
 	row := changeRow{
-		Change:     display.MetricChange(c, unit.IsTime()),
-		When:       describeTime(after, c.HasEnded, now),
-		IsOngoing:  c.Change == window.Slower && !c.HasEnded,
-		TrendTitle: "The " + display.QuantileName(c.Q) + " over time",
+		Change:        display.MetricChange(c, unit.IsTime()),
+		When:          describeTime(after, c.HasEnded, now),
+		IsOngoing:     c.Change == window.Slower && !c.HasEnded,
+		TrendQuantile: display.QuantileName(c.Q),
 	}
 	if conditions, change := display.MovedMost(c, unit.IsTime()); conditions != "" {
 		row.Mover = conditions + " (" + change + ")"

@@ -148,7 +148,7 @@ func TestMetricPage_StatesTheMedianFirstAndNoInfiniteDistance(t *testing.T) {
 
 		page := wantPage(t, get, "/metric?metric=lat", "!+Inf", `"Distance in MADs">-<`)
 		above, _, _ := strings.Cut(page, "<figure")
-		if want := "Median: 5 (5 to 5)"; !strings.Contains(tagPattern.ReplaceAllString(above, ""), want) {
+		if want := "Median: 5 (certainly 5 to 5)"; !strings.Contains(tagPattern.ReplaceAllString(above, ""), want) {
 			t.Errorf("the page lacks %q above its graph:\n%s", want, above)
 		}
 	})
