@@ -357,7 +357,7 @@ func TestSkew_RejectsWrites(t *testing.T) {
 		if a := n.Status().Alarms; !slices.Contains(a, "clock_skew") {
 			t.Errorf("alarms = %v, want clock_skew", a)
 		}
-		if stop := n.Status().WriteStop; stop.Name != "clock_skew" {
+		if stop := n.Status().WriteStop; stop != "clock_skew" {
 			t.Errorf("WriteStop = %v, want clock_skew", stop)
 		}
 	})
@@ -378,7 +378,7 @@ func TestStall_FollowerRaisesAlarm(t *testing.T) {
 		if a := leader.running().Status().Alarms; !slices.Contains(a, "disk_stalled") || !leader.running().IsLeader() {
 			t.Errorf("alarms of the leader: %v, want disk_stalled", a)
 		}
-		if stop := leader.running().Status().WriteStop; stop.Name != "" {
+		if stop := leader.running().Status().WriteStop; stop != "" {
 			t.Errorf("WriteStop = %v, want none while a quorum can append", stop)
 		}
 		release()
@@ -387,6 +387,25 @@ func TestStall_FollowerRaisesAlarm(t *testing.T) {
 			t.Errorf("alarms with the disk back: %v", a)
 		}
 		c.awaitCounts(map[string]uint64{"n": 1})
+	})
+}
+
+// The only voter keeps leading, so the status has no other sign that writes fail.
+func TestStall_OfTheOnlyVoterStopsWrites(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var disk stuckDisk
+		c := startInmemCluster(t, 1, func(o *Options) {
+			id := o.ID
+			o.beforeAppend = func() { disk.beforeAppend(id) }
+		})
+		leader := c.leader().running()
+		defer disk.stall(leader.id)()
+
+		leader.raft.Barrier(0) // appends an entry, without waiting for it
+		time.Sleep(logstore.StallThreshold + 2*healthCheckInterval)
+		if s := leader.Status(); s.WriteStop != "disk_stalled" {
+			t.Errorf("WriteStop = %q with the alarms %v, want disk_stalled", s.WriteStop, s.Alarms)
+		}
 	})
 }
 

@@ -208,7 +208,7 @@ func TestProgress_LeaderStays(t *testing.T) {
 					t.Errorf("%s in term %d with alarms %v, tolerates %d failures; want leader in term %d, stalled: %v, none tolerated",
 						s.State, s.Term, s.Alarms, s.FailuresTolerated, term, c.isStalled)
 				}
-				if stops := s.WriteStop.Name != ""; stops != c.isStalled {
+				if stops := s.WriteStop != ""; stops != c.isStalled {
 					t.Errorf("WriteStop = %v, want one: %v", s.WriteStop, c.isStalled)
 				}
 			})

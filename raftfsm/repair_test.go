@@ -320,6 +320,9 @@ func TestRepair_HaltedLeaderIsNotStale(t *testing.T) {
 		if err := n.CheckAge(tickInterval); err != nil || !n.db.Health().Halted {
 			t.Errorf("CheckAge = %v on a leader with the health %+v, want nil on a halted one", err, n.db.Health())
 		}
+		if stop := n.Status().WriteStop; stop != alarmHalted {
+			t.Errorf("WriteStop = %q, want %s", stop, alarmHalted)
+		}
 	})
 }
 

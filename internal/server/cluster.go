@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -36,6 +35,10 @@ func (s *Server) Status(ctx context.Context, req *dmtv1.StatusRequest) (*dmtv1.S
 	return res, nil
 }
 
+// statusProbesTimeout limits the calls of other members for one status. It leaves time for health checks after a
+// leader that hangs, and ends before a gateway gives up.
+const statusProbesTimeout = 1700 * time.Millisecond
+
 // statusForCaller returns the status for a page or a gateway.
 func (s *Server) statusForCaller(ctx context.Context) *dmtv1.StatusResponse {
 	return s.status(ctx, api.ContactAll)
@@ -44,21 +47,20 @@ func (s *Server) statusForCaller(ctx context.Context) *dmtv1.StatusResponse {
 // status returns the cluster status; contact is StatusRequest.clusters. If the caller's token is
 // limited to some metrics or nodes, it omits the parts that could name other metrics or nodes.
 func (s *Server) status(ctx context.Context, contact string) *dmtv1.StatusResponse {
-	res, silentLeader := s.clusterStatus(ctx)
+	probeCtx, cancel := context.WithTimeout(ctx, statusProbesTimeout)
+	defer cancel()
+	res, silentLeader := s.clusterStatus(probeCtx)
 
 	// The tolerance is unknown unless a leader has checked every voter. Clients that ask only for
 	// the cluster's identity should not wait for a member that hangs.
 	if res.FailuresTolerated == nil && contact != api.ContactWrites && contact != api.ContactNone {
-		s.checkMembers(ctx, res.GetMembers(), silentLeader)
+		s.checkMembers(probeCtx, res.GetMembers(), silentLeader)
 	}
 
 	res.ContinuingLoss = s.senders.ContinuingLoss(ctx)
 	// alarms and limits may name metrics that the caller's token is not allowed to see
 	if auth.CallerOf(ctx).Scoped {
-		res.AlarmDetails = slices.DeleteFunc(res.AlarmDetails, func(a *dmtv1.AlarmDetail) bool {
-			return !strings.HasPrefix(a.GetText(), raftfsm.WritesRejected)
-		})
-		res.Warnings, res.Limits, res.Quarantines = nil, nil, 0
+		res.AlarmDetails, res.Warnings, res.Limits, res.Quarantines = nil, nil, nil, 0
 		res.PendingRemovals = 0
 	}
 	return res
@@ -110,6 +112,7 @@ func (s *Server) addLeaderView(ctx context.Context, res *dmtv1.StatusResponse) b
 			res.Alarms, res.AlarmDetails = append(res.Alarms, a.GetAlarm()), append(res.AlarmDetails, a)
 		}
 	}
+	res.WriteStop = leaderStatus.WriteStop
 	res.FailuresTolerated = leaderStatus.FailuresTolerated
 	res.HeldBack = leaderStatus.GetHeldBack()
 	res.LogHolds = leaderStatus.GetLogHolds()
@@ -149,9 +152,7 @@ func (s *Server) localStatus() *dmtv1.StatusResponse {
 		ClusterFormat: uint32(st.ClusterFormat), Quarantines: uint32(st.Quarantines), HeldBack: heldBackKindsToProto(st.HeldBack), Limits: s.cardinalityLimiter.Usage(s.raftNode.Store()),
 		PendingRemovals: uint64(s.raftNode.Store().Stats().RemovalBacklog),
 	}
-	if stop := st.WriteStop; stop.Name != "" {
-		res.AlarmDetails = append(res.AlarmDetails, &dmtv1.AlarmDetail{Alarm: stop.Name, Text: stop.Text})
-	}
+	res.WriteStop = new(st.WriteStop)
 	res.ReusableBytes = s.raftNode.Store().FreeBytes()
 	for _, h := range st.LogHolds {
 		res.LogHolds = append(res.LogHolds, &dmtv1.LogHold{Member: h.Member, Bytes: h.Bytes, LimitBytes: h.LimitBytes})

@@ -71,7 +71,7 @@ func TestClusterPage_SaysThatAnAlarmStopsWrites(t *testing.T) {
 		full := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{MinFreeDisk: math.MaxInt64 / 8}})
 		time.Sleep(5 * time.Second)
 		const reason = "too few voters have enough free disk space"
-		wantPage(t, dial(t, full.Addr(0)), "/cluster", http.StatusOK, "Writes fail.</strong> They are rejected: "+reason)
+		wantPage(t, dial(t, full.Addr(0)), "/cluster", http.StatusOK, "Writes fail.</strong> The cause is the alarm disk_full.", reason)
 
 		gateway := startGateway(t, func(o *server.GatewayOptions) { o.WriteTo = "c1" }, startCluster(t, 1), full)
 		wantPage(t, dial(t, gateway.Addr()), "/cluster", http.StatusOK, "Writes through this gateway fail.",
@@ -82,8 +82,40 @@ func TestClusterPage_SaysThatAnAlarmStopsWrites(t *testing.T) {
 		admin = admin.withToken(shareToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}, admin))
 		scoped := admin.withToken(shareToken(t, &dmtv1.Token{Name: "team", Role: "read", Metrics: []string{"lat"}}, admin))
 		res, err := scoped.tracker().Status(t.Context(), &dmtv1.StatusRequest{})
-		if details := res.GetAlarmDetails(); err != nil || len(details) != 1 || !strings.HasSuffix(details[0].GetText(), reason) {
-			t.Errorf("alarms of a scoped token = %v, %v, want only %q", details, err, reason)
+		if err != nil || res.GetWriteStop() != "disk_full" {
+			t.Errorf("stop of writes for a scoped token = %q, %v, want disk_full", res.GetWriteStop(), err)
+		}
+	})
+}
+
+// The leader and one follower hang. The other follower tries both, and responds before the gateway gives up.
+func TestClusterPage_OfAGatewayListsMembersWhenAPartitionBegins(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: 5}})
+		leader := cluster.Leader()
+		survivor := cluster.Addr((leader + 1) % 3)
+		gateway := dial(t, startGateway(t, withCluster("c0", survivor)).Addr())
+		cluster.Partition(leader)
+		cluster.Partition((leader + 2) % 3)
+
+		wantPage(t, gateway, "/cluster", http.StatusOK, "reaches 1 of 3 voters")
+	})
+}
+
+// The first page is searched as the user types, so it must not wait for an election.
+func TestFirstPage_DoesNotWaitForALeaderThatHangs(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		cluster := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{TimeoutScale: 5}})
+		leader := cluster.Leader()
+		follower := dial(t, cluster.Addr((leader+1)%3))
+		cluster.Partition(leader)
+
+		start := time.Now() // fake time
+		wantPage(t, follower, "/", http.StatusOK, "may be out of date")
+		if took := time.Since(start); took >= 2*time.Second {
+			t.Errorf("the first page took %v, want less than 2s", took)
 		}
 	})
 }

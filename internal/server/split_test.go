@@ -177,7 +177,7 @@ func TestSplit_OldMembersRejectValuesUntilTheRestoreIsUndone(t *testing.T) {
 					t.Errorf("member %d: %s = %d %s, want 503", i, path, status, body)
 				}
 			}
-			wantPage(t, member, "/cluster", http.StatusOK, "Writes fail.", "has split the cluster")
+			wantPage(t, member, "/cluster", http.StatusOK, "Writes fail.", "The cause is the alarm split_cluster")
 			if _, body := member.get("/metrics"); !strings.Contains(body, `dmt_alarm{alarm="split_cluster"} 1`) {
 				t.Errorf("member %d: /metrics lacks the alarm split_cluster", i)
 			}

@@ -17,7 +17,7 @@ import (
 )
 
 // statusTimeout is how long a cluster that hangs delays the status, which released clients fetch before each
-// command. A member takes up to a second if its leader hangs.
+// command. A member takes up to 1.7 s if others hang.
 const statusTimeout = 2 * time.Second
 
 // gatewayID stands in for the IDs that clients expect in a status.
@@ -184,6 +184,10 @@ func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 		}
 		if len(res.AlarmDetails) == before {
 			RaiseAlarm(res, alarm, place)
+		}
+
+		for _, d := range res.AlarmDetails[before:] {
+			d.Cluster = new(c.GetName())
 		}
 	}
 }

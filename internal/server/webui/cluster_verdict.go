@@ -7,7 +7,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
 
 // verdict says whether writes work.
@@ -17,16 +16,22 @@ type verdict struct {
 	Fails            bool   // no write succeeds
 }
 
+// alarmsThatMayStopWrites concern either one member or the whole cluster.
+var alarmsThatMayStopWrites = []string{"split_cluster", "disk_full", "halted", "clock_skew", "disk_stalled", "commit_stalled"}
+
 // judgeCluster returns the verdict on a cluster, as far as the member that gave the status can know it.
 func judgeCluster(s *dmtv1.StatusResponse) verdict {
 	// Such an alarm would outlast an election, so it comes first.
-	for _, d := range s.GetAlarmDetails() {
-		if reason, ok := strings.CutPrefix(d.GetText(), raftfsm.WritesRejected); ok {
-			return verdict{Headline: "Writes fail.", Detail: "They are rejected: " + reason + ".", Fails: true}
-		}
+	if alarm := s.GetWriteStop(); alarm != "" {
+		return verdict{Headline: "Writes fail.", Detail: "The cause is the alarm " + alarm + ".", Fails: true}
 	}
 	if respondingLeader(s) == "" {
 		return judgeLeaderless(s)
+	}
+
+	mayStop := func(alarm string) bool { return slices.Contains(alarmsThatMayStopWrites, alarm) }
+	if s.WriteStop == nil && slices.ContainsFunc(s.GetAlarms(), mayStop) {
+		return verdict{Headline: "Writes may fail.", Detail: "The leader's release does not tell whether these alarms stop them."}
 	}
 
 	if faults := listPartialFaults(s); len(faults) > 0 {
@@ -43,6 +48,11 @@ func judgeCluster(s *dmtv1.StatusResponse) verdict {
 	switch {
 	case len(down) > 0:
 		return verdict{Headline: "Writes work, but the cluster needs attention.", Detail: "No response from " + strings.Join(down, ", ") + "."}
+	case slices.Contains(s.GetAlarms(), "limit") && len(s.GetLimits()) == 0: // a token with limits cannot see their use
+		return verdict{
+			Headline: "Writes work, but perhaps not for all values.",
+			Detail:   "A limit is nearly or fully reached, so new series may be rejected.",
+		}
 	case len(s.GetAlarms()) > 0:
 		return verdict{Headline: "Writes work, but the cluster needs attention."}
 	}

@@ -12,7 +12,7 @@ import (
 // statusOfVoters returns the status of m0. Each letter is a voter: L leads and f follows, whereas X leads and x
 // follows without responding. An alarm is "name" or "name: text".
 func statusOfVoters(voters string, alarms ...string) *dmtv1.StatusResponse {
-	s := &dmtv1.StatusResponse{Id: "m0"}
+	s := &dmtv1.StatusResponse{Id: "m0", WriteStop: new("")}
 	for i, r := range voters {
 		s.Members = append(s.Members, &dmtv1.Member{Id: fmt.Sprint("m", i), Voter: true, Leader: r == 'L' || r == 'X', Reachable: r == 'L' || r == 'f'})
 	}
@@ -45,11 +45,17 @@ func TestJudgeCluster_SaysWhetherWritesWork(t *testing.T) {
 	f(statusOfVoters("", "no_leader"), "Writes fail on m0. It belongs to no cluster yet.")
 	f(statusOfVoters("ff", "no_leader", "removed"), "Writes fail on m0. It was removed")
 	f(statusOfVoters("Lff", "disk_full: m2 has 1 MiB"), "Writes work, but the cluster needs attention.")
-	f(statusOfVoters("Lff", "disk_full: writes are rejected: no space"), "Writes fail. They are rejected: no space.")
 	f(statusOfVoters("L", "clocks_differ"), "Writes work, but not for all values. Values wait")
 	f(statusOfVoters("L", "cutoff_ahead"), "Writes work, but not for all values. A retention rule")
 
-	s := statusOfVoters("L", "limit")
+	s := statusOfVoters("Lff", "disk_full")
+	s.WriteStop = new("disk_full")
+	f(s, "Writes fail. The cause is the alarm disk_full.")
+	s.WriteStop = nil
+	f(s, "Writes may fail.")
+
+	s = statusOfVoters("L", "limit")
+	f(s, "Writes work, but perhaps not for all values. A limit")
 	s.Limits = []*dmtv1.Limit{{Name: "nodes", Used: 5}, {Name: "series", Used: 9, Limit: 10}}
 	f(s, "Writes work, but the cluster needs attention.")
 	s.Limits[1].Used++

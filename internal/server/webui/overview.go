@@ -102,7 +102,8 @@ func (row metricSummary) selector() string {
 	isShadowed := slices.ContainsFunc(row.storedLabels, func(name string) bool { return has(window.ResourcePrefix + name) })
 
 	var exact string
-	if all := slices.Concat(labels, absent); row.clusters != nil {
+	all := slices.Concat(labels, absent)
+	if row.clusters != nil {
 		exact = wildcardSelector(row.Metric.Name(), row.clusters, all...)
 	} else if absent != nil || isShadowed {
 		if m, err := window.ParseMetric(row.Metric.Name() + "{" + display.Labels(all) + "}"); err == nil {
@@ -112,10 +113,25 @@ func (row metricSummary) selector() string {
 	return cmp.Or(exact, string(row.Metric.Short())) // exact is also empty if it would exceed a limit
 }
 
+// briefCatchUpTimeout is how long the first page waits for the leader. A longer time delays each keystroke of a
+// search in an outage. With a shorter one, a distant follower calls its data out of date.
+const briefCatchUpTimeout = 500 * time.Millisecond
+
+// catchUpBriefly is CatchUp for the first page.
+func (ui *UI) catchUpBriefly(ctx context.Context) (query.Staleness, error) {
+	// A gateway would lose the clusters that are late, and not only their latest values.
+	if !ui.IsGateway {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, briefCatchUpTimeout)
+		defer cancel()
+	}
+	return ui.Reader.CatchUp(ctx, "", time.UTC)
+}
+
 // overviewPage lists the alarms and the metrics. It works without a leader, because operators need
 // it most then.
 func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage, error) {
-	stale, readErr := ui.Reader.CatchUp(ctx, "", time.UTC)
+	stale, readErr := ui.catchUpBriefly(ctx)
 	if readErr != nil && ui.IsGateway {
 		return nil, readErr
 	}

@@ -91,7 +91,8 @@ func TestOverview_RowSelectsOnlyItsLabelSet(t *testing.T) {
 			medians = append(medians, row[2])
 			wantPage(t, get, html.UnescapeString(row[1]), "1 value of 1 node", "between "+row[2]+" and")
 		}
-		if slices.Sort(medians); !slices.Equal(medians, []string{"1", "2", "4", "8"}) {
+		slices.Sort(medians)
+		if !slices.Equal(medians, []string{"1", "2", "4", "8"}) {
 			t.Errorf("medians of %q = %q, want 1, 2, 4 and 8", metrics, medians)
 		}
 	})

@@ -9200,7 +9200,9 @@ type StatusResponse struct {
 	// The present by the members' wall clocks. Unlike the log clock, it can go back.
 	WallClock *timestamppb.Timestamp `protobuf:"bytes,72,opt,name=wall_clock,json=wallClock,proto3" json:"wall_clock,omitempty"`
 	// Set if at least three voters agree on wall_clock. A client with another clock then dates its values by this one.
-	ClockAgreed   *bool `protobuf:"varint,73,opt,name=clock_agreed,json=clockAgreed,proto3,oneof" json:"clock_agreed,omitempty"`
+	ClockAgreed *bool `protobuf:"varint,73,opt,name=clock_agreed,json=clockAgreed,proto3,oneof" json:"clock_agreed,omitempty"`
+	// The element of alarms that stops all writes, or empty. It is never no_leader. Absent if the leader runs release 0.10.
+	WriteStop     *string `protobuf:"bytes,74,opt,name=write_stop,json=writeStop,proto3,oneof" json:"write_stop,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9471,6 +9473,13 @@ func (x *StatusResponse) GetClockAgreed() bool {
 		return *x.ClockAgreed
 	}
 	return false
+}
+
+func (x *StatusResponse) GetWriteStop() string {
+	if x != nil && x.WriteStop != nil {
+		return *x.WriteStop
+	}
+	return ""
 }
 
 type GatewayStatus struct {
@@ -9833,8 +9842,10 @@ func (x *LogHold) GetLimitBytes() int64 {
 type AlarmDetail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// One of StatusResponse.alarms.
-	Alarm         string `protobuf:"bytes,1,opt,name=alarm,proto3" json:"alarm,omitempty"`
-	Text          string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	Alarm string `protobuf:"bytes,1,opt,name=alarm,proto3" json:"alarm,omitempty"`
+	Text  string `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	// On a gateway, the cluster that has the alarm, if one does.
+	Cluster       *string `protobuf:"bytes,3,opt,name=cluster,proto3,oneof" json:"cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9879,6 +9890,13 @@ func (x *AlarmDetail) GetAlarm() string {
 func (x *AlarmDetail) GetText() string {
 	if x != nil {
 		return x.Text
+	}
+	return ""
+}
+
+func (x *AlarmDetail) GetCluster() string {
+	if x != nil && x.Cluster != nil {
+		return *x.Cluster
 	}
 	return ""
 }
@@ -17400,8 +17418,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bquantile\x18\x03 \x01(\v2\x18.dmt.v1.QuantileEstimateR\bquantile\"=\n" +
 	"\rStatusRequest\x12\x1f\n" +
 	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
-	"\t_clusters\"\xdc\n" +
-	"\n" +
+	"\t_clusters\"\x8f\v\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -17441,10 +17458,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x15max_requests_is_final\x18G \x01(\bH\x01R\x12maxRequestsIsFinal\x88\x01\x01\x129\n" +
 	"\n" +
 	"wall_clock\x18H \x01(\v2\x1a.google.protobuf.TimestampR\twallClock\x12&\n" +
-	"\fclock_agreed\x18I \x01(\bH\x02R\vclockAgreed\x88\x01\x01B\x15\n" +
+	"\fclock_agreed\x18I \x01(\bH\x02R\vclockAgreed\x88\x01\x01\x12\"\n" +
+	"\n" +
+	"write_stop\x18J \x01(\tH\x03R\twriteStop\x88\x01\x01B\x15\n" +
 	"\x13_failures_toleratedB\x18\n" +
 	"\x16_max_requests_is_finalB\x0f\n" +
-	"\r_clock_agreed\"B\n" +
+	"\r_clock_agreedB\r\n" +
+	"\v_write_stop\"B\n" +
 	"\rGatewayStatus\x121\n" +
 	"\bclusters\x18\x01 \x03(\v2\x15.dmt.v1.ClusterStatusR\bclusters\"\xb5\x01\n" +
 	"\rClusterStatus\x12\x12\n" +
@@ -17467,10 +17487,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vlimit_bytes\x18\x03 \x01(\x03R\n" +
-	"limitBytes\"7\n" +
+	"limitBytes\"b\n" +
 	"\vAlarmDetail\x12\x14\n" +
 	"\x05alarm\x18\x01 \x01(\tR\x05alarm\x12\x12\n" +
-	"\x04text\x18\x02 \x01(\tR\x04text\":\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x1d\n" +
+	"\acluster\x18\x03 \x01(\tH\x00R\acluster\x88\x01\x01B\n" +
+	"\n" +
+	"\b_cluster\":\n" +
 	"\bHeldBack\x12\x14\n" +
 	"\x05entry\x18\x01 \x01(\tR\x05entry\x12\x18\n" +
 	"\amembers\x18\x02 \x03(\tR\amembers\"E\n" +
@@ -18801,6 +18824,7 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[100].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[101].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[108].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
