@@ -2,6 +2,7 @@ package rejection
 
 import (
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -48,8 +49,8 @@ func (t *Table) addParts(r *row, s *outcome.Summary, requests uint64, now time.T
 
 func (t *Table) addPart(r *row, s *outcome.Summary, requests uint64, now time.Time) {
 	node := truncate(s.Example.Node, maxTextBytes)
-	if port := strings.LastIndexByte(node, ':'); requests > 0 && port > 0 { // each connection of a client has its own
-		node = node[:port]
+	if requests > 0 {
+		node = withoutPort(node)
 	}
 
 	p := r.parts[node]
@@ -71,6 +72,16 @@ func (t *Table) addPart(r *row, s *outcome.Summary, requests uint64, now time.Ti
 	p.requests += requests
 	p.example = outcome.Point{Metric: truncate(s.Example.Metric, maxTextBytes), At: s.Example.At}
 	p.lastAt = now
+}
+
+// withoutPort removes the port from a source such as "otlp from 10.0.0.7:4711", because each connection of a client
+// has its own. An address from a proxy has none.
+func withoutPort(source string) string {
+	protocol, client, _ := strings.Cut(source, " from ")
+	if address, err := netip.ParseAddrPort(client); err == nil {
+		return protocol + " from " + address.Addr().String()
+	}
+	return source
 }
 
 // makeRoomForPart reports whether a row may list one more node. At a bound, the nodes that have been idle for the time

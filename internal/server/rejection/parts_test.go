@@ -87,3 +87,16 @@ func TestTable_ListsTheClientsOfRejectedRequests(t *testing.T) {
 		t.Errorf("the clients are %v, want two hosts, the first with two requests", got)
 	}
 }
+
+func TestWithoutPort_KeepsTheWholeAddress(t *testing.T) {
+	for source, want := range map[string]string{
+		"otlp from 10.0.0.7:4711":      "otlp from 10.0.0.7",
+		"otlp from [2001:db8::7]:4711": "otlp from 2001:db8::7",
+		"otlp from 2001:db8::7":        "otlp from 2001:db8::7",
+		"web-1:9100":                   "web-1:9100",
+	} {
+		if got := withoutPort(source); got != want {
+			t.Errorf("withoutPort(%q) = %q, want %q", source, got, want)
+		}
+	}
+}
