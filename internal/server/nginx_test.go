@@ -173,6 +173,6 @@ func checkLoginAndLinks(t *testing.T, a authClient, secret string) {
 			t.Errorf("the cookie is sent to %s, %v", elsewhere, err)
 		}
 	}
-	f(http.MethodPost, "/logout", nil, "/login")
+	f(http.MethodPost, "/logout", nil, "/login?out")
 	f(http.MethodGet, "/", nil, "/login?to=%2F")
 }

@@ -111,8 +111,12 @@ func TestSession_WorksOnAllMembersUntilItEnds(t *testing.T) {
 		v.open(c.Addr(2), "/usage?only=access", http.StatusNoContent)
 		v.open(c.Addr(2), "/login?to=/usage", http.StatusOK, "You are logged in with the token <strong>on-call")
 
+		v.client.Jar.SetCookies(&url.URL{Scheme: "http", Host: c.Addr(0)}, []*http.Cookie{{Name: "dmt_token", Value: secret}})
 		res, err := v.client.PostForm("http://"+c.Addr(2)+"/logout", nil)
 		v.want(res, err, http.StatusOK, []string{"You have logged out"})
+		if left := v.cookies(c.Addr(0)); len(left) > 0 {
+			t.Errorf("cookies after the logout = %v, want none", left)
+		}
 		v.open(c.Addr(0), "/usage", http.StatusOK, "These pages need a token")
 
 		v.logIn(c.Addr(0), secret, "/usage", http.StatusOK, "<h1>Usage")
@@ -143,7 +147,9 @@ func TestSession_BelongsToOneClusterOrGateway(t *testing.T) {
 		v := newVisitor(t)
 		v.logIn(a.Addr(0), ofA, "/", http.StatusOK)
 		v.logIn(b.Addr(0), admins[1].createToken(t, &dmtv1.Token{Name: "of-b", Role: "read"}), "/", http.StatusOK)
-		v.open(gateway, "/cluster", http.StatusOK, "These pages need a token")
+		for _, path := range []string{"/cluster", "/senders?name=%5B", "/metric?metric=lat&tz=bad", "/changes?tz=bad"} {
+			v.open(gateway, path, http.StatusOK, "These pages need a token")
+		}
 		v.logIn(gateway, ofA, "/", http.StatusUnauthorized, "cluster c1: the token is not valid")
 		v.logIn(gateway, shareToken(t, &dmtv1.Token{Name: "of-both", Role: "read"}, admins...), "/", http.StatusOK)
 

@@ -19,8 +19,9 @@ type proof struct {
 	issuer  Issuer // of the session
 }
 
-// proofOf returns the proof in a request to a server of this kind. A session counts only on the routes that
-// make pages, so that neither another site nor a copy of the cookie can call the API.
+// proofOf returns the proof in a request to a server of this kind. A cookie counts only for page views, so
+// that another site cannot call the API with it. A member also accepts a gateway's session for the reads
+// that make the gateway's pages.
 func proofOf(r *http.Request, server Issuer, cookieName func() string) proof {
 	scheme, value, hasValue := strings.Cut(r.Header.Get("Authorization"), " ")
 	if hasValue && strings.EqualFold(scheme, "Bearer") {

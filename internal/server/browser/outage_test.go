@@ -88,6 +88,13 @@ func TestClick_IsNotLostInAnOutage(t *testing.T) {
 	proxy.recover()
 	eval[bool](b, "document.dispatchEvent(new Event('visibilitychange'))")
 	b.await("location.search.includes('last=6h') && !notice.textContent && !loading.checkVisibility()")
+
+	// A click on a link to another page waits too.
+	cluster.Kill(0)
+	b.do(chromedp.Click("a[href='./usage']"))
+	b.await("notice.textContent.includes('not shown yet') && plotAreas()[0]")
+	cluster.Restart(0)
+	b.await("location.pathname === '/sub/dmt/usage' && document.querySelector('#usage')")
 }
 
 func TestClick_ShowsExactlyItsPage(t *testing.T) {
@@ -123,6 +130,8 @@ func TestErrorPage_BecomesThePageAfterTheOutage(t *testing.T) {
 	// A mistyped path has links that keep the prefix.
 	b.do(chromedp.Navigate(proxy.home+"metric/page_us/graph"), chromedp.Click("nav a[href$=cluster]"))
 	b.await("location.pathname === '/sub/dmt/cluster' && document.querySelector('#members')")
+	b.do(chromedp.Navigate(proxy.home + "/usage?pattern=page_*"))
+	b.await("location.pathname + location.search === '/sub/dmt/usage?pattern=page_*'")
 
 	// A member of a secured cluster cannot check tokens if it restarts without the others.
 	secured := clustertest.Start(t, 2)
@@ -133,7 +142,10 @@ func TestErrorPage_BecomesThePageAfterTheOutage(t *testing.T) {
 	secured.Kill(0)
 	secured.Restart(0)
 
-	b.do(chromedp.Navigate(home))
+	// A search keeps the page that is open, and leads to the error.
+	b.do(chromedp.SendKeys("input[name=q]", "x"))
+	b.await("notice.textContent.includes('not shown yet') && notice.querySelector('a') && document.activeElement.value === 'x'")
+	b.do(chromedp.Click(chromedp.CSS("#notice a")))
 	b.await("document.querySelector('#error') && document.querySelector('main > p > a[href=\"./cluster\"]')")
 	secured.Restart(1)
 	b.awaitRefresh("document.querySelector('#changes-summary') && !document.querySelector('#error')")

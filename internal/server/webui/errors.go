@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"net/url"
+	"path"
 	"strings"
 
 	"connectrpc.com/connect"
@@ -79,7 +80,7 @@ func (ui *UI) ServeNotFound(w http.ResponseWriter, r *http.Request, advice strin
 
 func (ui *UI) writeErrorView(w http.ResponseWriter, r *http.Request, status int, v errorView) {
 	v.Title = http.StatusText(status)
-	v.Root = "." + strings.Repeat("/..", max(0, strings.Count(r.URL.EscapedPath(), "/")-1))
+	v.Root = rootOf(r)
 
 	own := ui.copyFor(r)
 	v.Sections = own.sectionLinks(v.Root)
@@ -92,6 +93,26 @@ func (ui *UI) writeErrorView(w http.ResponseWriter, r *http.Request, status int,
 	}
 	p.status = status
 	p.ServeHTTP(w, r)
+}
+
+// rootOf returns the address of the first page relative to a request, without the final slash.
+func rootOf(r *http.Request) string {
+	return "." + strings.Repeat("/..", max(0, strings.Count(r.URL.EscapedPath(), "/")-1))
+}
+
+// RedirectDoubledSlashes leads a browser from a path such as //cluster to the page. The redirect of
+// http.ServeMux is absolute, and would drop the path prefix of a proxy.
+func RedirectDoubledSlashes(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.Contains(r.URL.Path, "//") || !IsFromBrowser(r) {
+			next.ServeHTTP(w, r)
+			return
+		}
+
+		clean := url.URL{Path: path.Clean(r.URL.Path), RawQuery: r.URL.RawQuery}
+		w.Header().Set("Location", rootOf(r)+clean.RequestURI())
+		w.WriteHeader(http.StatusSeeOther)
+	})
 }
 
 // messageOf returns the message of an error without its Connect code.

@@ -139,12 +139,13 @@ func newLinesView(chart *plot.Lines, s statistic, groups *groupsView, m mark) *l
 		} else {
 			subject += " of each group"
 		}
-		if m.hasValues { // the groups come from the table
-			subject += " in the marked span"
-		}
 	}
 
-	v.Caption = fmt.Sprintf("%s, in steps of %v. %s", subject, chart.Step, chart.Note())
+	v.Caption = fmt.Sprintf("%s, in steps of %v. ", subject, chart.Step)
+	if m.hasValues && groups != nil {
+		v.Caption += "The groups are those of the marked span. "
+	}
+	v.Caption += chart.Note()
 	if s.isRate {
 		v.Caption += "The latest step is left out until it is complete."
 	}

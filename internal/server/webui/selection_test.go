@@ -103,7 +103,7 @@ func TestMark_WithoutValuesLeavesTheLinesOfUnits(t *testing.T) {
 func TestPlotFile_ShowsTheSelectionOfItsPage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		get := serveTwoRegions(t)
-		body := wantPage(t, get, "/metric?metric=lat{*}&node=n,s&by=region"+markOfNorth, "of each group in the marked span")
+		body := wantPage(t, get, "/metric?metric=lat{*}&node=n,s&by=region"+markOfNorth, "The groups are those of the marked span.")
 		wantPage(t, get, linkNamed(t, body, "Chart as an SVG file"), "lat{*} on n, s by region", "north", "!south")
 	})
 }

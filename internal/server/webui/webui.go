@@ -143,7 +143,15 @@ func (ui *UI) servePage(build pageBuilder) http.HandlerFunc {
 			if form.Get("only") == "access" {
 				return own.checkAccess(ctx)
 			}
-			return build(own, ctx, form)
+
+			// A gateway rejects invalid input before any cluster has checked the caller.
+			p, err := build(own, ctx, form)
+			if err == nil && p.status == http.StatusBadRequest {
+				if _, err := own.checkAccess(ctx); isDenial(err) {
+					return nil, err
+				}
+			}
+			return p, err
 		})
 		if err != nil {
 			ui.writePageError(w, r, ui.Errors.ConnectError(err))

@@ -6,6 +6,7 @@
 const requestTimeoutMs = 20_000; // longer than the server's timeout for a page
 const retrySeconds = 3; // after a failed request that the user has made
 const checkSeconds = 10; // between checks of the access, and after a failed request for the changes
+const scriptAddress = document.currentScript.src;
 const main = document.querySelector('main');
 const notice = document.getElementById('notice');
 const loading = document.getElementById('loading');
@@ -14,7 +15,7 @@ let wantedPage = null; // { address, mode } that the user has chosen, until it i
 let refreshTimer = 0;
 let editedInput = null; // input that the user has edited since choosing that page
 
-// loadPage shows a page with the current path, and retries until it has. mode is 'push' or 'replace'
+// loadPage shows a page, and retries until it has. mode is 'push' or 'replace'
 // to change the history, or 'back' after history navigation.
 function loadPage(address, mode) {
   wantedPage = { address: new URL(address, location.href).href, mode };
@@ -32,21 +33,30 @@ async function refresh() {
   // A quick response should not flicker, and nobody waits for a refresh.
   const loadingTimer = setTimeout(() => { loading.textContent = 'Loading…'; }, mode === 'stay' ? 5000 : 200);
   try {
-    const { page, response } = await fetchPage(withFiguresTime(address, mode), request.signal);
+    // The browser would replace this page with an error of its own, and never retry.
+    const isOtherPath = new URL(address).pathname !== location.pathname;
+    const { page, response } = isOtherPath ? await probeServer(request.signal) : await fetchPage(withFiguresTime(address, mode), request.signal);
     if (pendingRequest !== request) return;
-    if (!page) return address === location.href ? location.reload() : location.assign(address);
 
-    // In an outage the previous data is worth more than an error. After a denial it must go.
-    const isOutage = response.status >= 500 || response.status === 429;
-    if (mode === 'stay' && isOutage && !main.querySelector('#error')) throw new Error(page.querySelector('main > .bad, #changes > .bad')?.textContent);
+    // In an outage the previous data is worth more than an error. But it must go after a denial, and
+    // the user must see why a chosen query is too slow or too large.
+    const isOutage = response.status === 503 || (mode === 'stay' && (response.status >= 500 || response.status === 429));
+    if (page && isOutage && !main.querySelector('#error')) {
+      throw new Error(page.querySelector('main > .bad, #changes > .bad')?.textContent, { cause: response });
+    }
 
     wantedPage = null;
     notice.textContent = '';
-    showPage(page, address, mode);
+    if (page) showPage(page, address, mode);
+    else if (address === location.href) location.reload();
+    else location.assign(address);
   } catch (err) {
     if (pendingRequest !== request) return;
     const subject = mode === 'stay' ? 'Not up to date' : 'Your choice is not shown yet';
     notice.textContent = `${subject}. ${err.message.replace(/\.?\s*$/, '.')} Retrying.`;
+
+    // The server's page has the ways on, such as a partial result.
+    if (err.cause) notice.append(' ', Object.assign(document.createElement('a'), { href: address, textContent: 'Details' }));
   } finally {
     clearTimeout(loadingTimer);
     if (pendingRequest === request) {
@@ -57,23 +67,35 @@ async function refresh() {
   }
 }
 
-// fetchPage returns a response and its document. There is no document if the server redirects, as
-// to a login, which the browser must follow itself. It throws an error with a sentence for the user
-// if no page arrives.
-async function fetchPage(address, signal) {
+// send returns a response and its text. Like its callers, it throws errors with a sentence for the user.
+async function send(address, method, signal) {
   const signals = [signal, AbortSignal.timeout(requestTimeoutMs)].filter(Boolean);
-  let response, text;
   try {
-    response = await fetch(address, { redirect: 'manual', signal: AbortSignal.any(signals) });
-    text = await response.text();
+    const response = await fetch(address, { method, redirect: 'manual', signal: AbortSignal.any(signals) });
+    return { response, text: await response.text(), isRedirect: response.type === 'opaqueredirect' };
   } catch {
     throw new Error('The server is not responding.');
   }
-  if (response.type === 'opaqueredirect') return { response };
+}
+
+const noPageError = ({ status }) => new Error(`The response is no page, and has the status ${status}.`);
+
+// fetchPage returns a response and its document. There is no document if the server redirects, as
+// to a login, which the browser must follow itself.
+async function fetchPage(address, signal) {
+  const { response, text, isRedirect } = await send(address, 'GET', signal);
+  if (isRedirect) return { response };
 
   const page = new DOMParser().parseFromString(text, 'text/html');
-  if (!page.querySelector('main[data-refresh]')) throw new Error(`The response is no page, and has the status ${response.status}.`);
+  if (!page.querySelector('main[data-refresh]')) throw noPageError(response);
   return { page, response };
+}
+
+// probeServer fails unless the server responds. It requests this script, which needs no token and no leader.
+async function probeServer(signal) {
+  const { response } = await send(scriptAddress, 'HEAD', signal);
+  if (response.status >= 500) throw noPageError(response);
+  return { response };
 }
 
 // showPage makes the document match a page.
@@ -121,8 +143,8 @@ async function checkAccess() {
   address.searchParams.set('only', 'access');
 
   // An outage ends no session, and the page states the time of its data.
-  const response = await fetch(address, { redirect: 'manual', signal: AbortSignal.timeout(checkSeconds * 1000) }).catch(() => null);
-  if (response?.type === 'opaqueredirect' || [401, 403].includes(response?.status)) location.reload();
+  const result = await send(address, 'GET').catch(() => null);
+  if (result?.isRedirect || [401, 403].includes(result?.response.status)) location.reload();
 }
 
 // updateChildren makes the children of parent equal to those of source. It updates nodes in
@@ -231,7 +253,7 @@ function urlOf(form) {
 main.addEventListener('click', (event) => {
   const link = event.target.closest('a[href]');
   if (!link || event.button || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
-  if (link.origin !== location.origin || link.pathname !== location.pathname) return;
+  if (link.origin !== location.origin) return;
   event.preventDefault();
   clearTimeout(searchTimer);
   closeMenu();
