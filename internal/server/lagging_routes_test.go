@@ -39,10 +39,11 @@ import (
 type readPromise int
 
 const (
-	freshOrError  readPromise = iota // it has all acknowledged writes, or fails
-	freshOrNotice                    // without a read level, it may also return old data and say so
-	leaderOnly                       // only the leader serves it, so it needs no sign of the writes
-	localState                       // it describes this member, and never waits
+	freshOrError       readPromise = iota // it has all acknowledged writes, or fails
+	freshOrNotice                         // without a read level, it may also return old data and say so
+	freshOrQuickNotice                    // likewise, but it waits for less time than the lag of these tests
+	leaderOnly                            // only the leader serves it, so it needs no sign of the writes
+	localState                            // it describes this member, and never waits
 )
 
 // readProbe is a request to a route.
@@ -117,7 +118,7 @@ var readProbes = map[string][]readProbe{
 		{freshOrError, "/probe?record=n=sum+by+(node)+(increase(lat_count[10m]))&read=stale", "fresh-node"},
 	},
 
-	"/{$}":      {{freshOrNotice, "/", "fresh_metric"}},
+	"/{$}":      {{freshOrQuickNotice, "/", "fresh_metric"}},
 	"/metric":   {{freshOrNotice, "/metric?metric=lat{*}&last=10m&read=$READ", "fresh-node"}},
 	"/changes":  {{freshOrNotice, "/changes?names=fresh_metric&read=$READ", "in enough steps"}},
 	"/explain":  {{freshOrNotice, "/explain?metric=lat{*}&last=10m&quantile=0.5&read=$READ", `>\s*2\s*<`}},
@@ -455,6 +456,10 @@ func (c *laggingCluster) checkWithoutBarrier(o readOutcome) bool {
 	case o.promise == localState:
 		if o.err != nil || o.hasWaited || o.fresh != "" && c.isFresh(o) {
 			c.t.Errorf("%v, waited: %v; want the local state at once", o, o.hasWaited)
+		}
+	case o.promise == freshOrQuickNotice:
+		if o.err != nil || o.hasWaited || !strings.Contains(o.response, "may be out of date") {
+			c.t.Errorf("%v, waited: %v; want the notice that it may be out of date", o, o.hasWaited)
 		}
 	case o.promise == leaderOnly && o.isForwarded:
 		if !o.isUnavailable() {
