@@ -33,7 +33,8 @@ async function refresh() {
   // A quick response should not flicker, and nobody waits for a refresh.
   const loadingTimer = setTimeout(() => { loading.textContent = 'Loading…'; }, mode === 'stay' ? 5000 : 200);
   try {
-    // The browser would replace this page with an error of its own, and never retry.
+    // The browser loads a page with another path itself, but only once the server responds. Otherwise it
+    // would replace this page with an error of its own.
     const isOtherPath = new URL(address).pathname !== location.pathname;
     const { page, response } = isOtherPath ? await probeServer(request.signal) : await fetchPage(withFiguresTime(address, mode), request.signal);
     if (pendingRequest !== request) return;
