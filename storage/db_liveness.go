@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/distributed-median-tracker/dmt/internal/federation"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/query/federation"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -6,7 +6,7 @@ import (
 	"errors"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )

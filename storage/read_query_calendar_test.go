@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

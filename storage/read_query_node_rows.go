@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 )
 

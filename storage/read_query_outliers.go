@@ -3,7 +3,7 @@ package storage
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 )
 
 // outlierFinder implements DB.Outliers.

@@ -3,7 +3,7 @@ package storage
 import (
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

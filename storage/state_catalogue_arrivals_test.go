@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/federation"
+	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

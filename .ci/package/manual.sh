@@ -14,5 +14,5 @@ trap 'rm "$archive"' EXIT
 
 # shellcheck disable=SC2086 # the paths of Go packages have no spaces
 tar -cf "$archive" README.md CHANGELOG.md LICENSE .github/*.md go.mod docs $designs \
-	internal/render/plot/testdata/day.svg internal/stream/testdata/scoreboard.txt
+	internal/render/plot/testdata/day.svg internal/telemetry/stream/testdata/scoreboard.txt
 tar -C "$to" -xf "$archive" --no-same-owner --no-same-permissions

@@ -20,8 +20,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -15,9 +15,9 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/member"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/server/proxy"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
 )
 
 // serverFlags holds the flags shared by "dmt serve" and "dmt gateway".

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/query/slo"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slo"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -3,8 +3,8 @@ package main
 import (
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slo"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/query/slo"
 	"github.com/distributed-median-tracker/dmt/internal/query/widening"
 	"github.com/distributed-median-tracker/dmt/window"
 )

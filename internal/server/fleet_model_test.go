@@ -18,14 +18,14 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/internal/server"
-	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // The values of a fleet of OTLP senders and scraped targets are ingested exactly once, except for
-// the baselines of internal/stream/DESIGN.md. Meanwhile requests are repeated and reordered, and
+// the baselines of internal/telemetry/stream/DESIGN.md. Meanwhile requests are repeated and reordered, and
 // leaders change. OTLP senders switch between exponential buckets and several layouts of explicit
 // buckets. Misbehaving senders may be counted short, but their old values never count.
 // The seed alone determines the requests and the expected counts.
@@ -351,7 +351,7 @@ func (m *fleetModel) simulateExports(s otlpSender) (exports []otlpExport) {
 	addAt, dropAt := 1+m.random.IntN(12), 13+m.random.IntN(6)
 	if s.addsInstance {
 		// Each stream must first arrive without the ID, see "Limits" in
-		// internal/stream/DESIGN.md.
+		// internal/telemetry/stream/DESIGN.md.
 		addAt = 5 + addAt%5
 		dropAt = min(dropAt, firstError)
 	}

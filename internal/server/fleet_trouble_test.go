@@ -15,9 +15,9 @@ import (
 	"github.com/prometheus/common/model"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/stream"
-	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream/streamtest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -15,7 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
 

@@ -6,12 +6,12 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
+	"github.com/distributed-median-tracker/dmt/internal/server/promapi"
+	"github.com/distributed-median-tracker/dmt/internal/server/receiver"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/webui"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/promapi"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/receiver"
 )
 
 // rejectMisdirected serves the requests that no route accepts. Senders often show only the status, so a write that it

@@ -13,7 +13,7 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )

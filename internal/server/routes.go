@@ -16,12 +16,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/server/admission"
 	"github.com/distributed-median-tracker/dmt/internal/server/httpjson"
+	"github.com/distributed-median-tracker/dmt/internal/server/promapi"
+	"github.com/distributed-median-tracker/dmt/internal/server/receiver"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/senders"
 	"github.com/distributed-median-tracker/dmt/internal/server/webui"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/promapi"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/receiver"
 )
 
 // routes returns the route table. Paths that are not in the table get status 404.

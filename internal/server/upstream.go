@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/server/metrics"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql/coverage"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/server/promql/coverage"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 )
 
 // upstreamDrainTimeout is how long Shutdown waits for calls to the upstream Prometheus. With a

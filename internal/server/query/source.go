@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/evaluate"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
 	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql"
+	"github.com/distributed-median-tracker/dmt/internal/server/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql/spelling"
+	"github.com/distributed-median-tracker/dmt/internal/server/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )

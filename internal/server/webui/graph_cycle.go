@@ -6,7 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/promql"
+	"github.com/distributed-median-tracker/dmt/internal/server/promql"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // crashFixture runs one leader after another on the same replicated state.

@@ -3,7 +3,7 @@ package assembly
 import (
 	"cmp"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // Estimated sizes in bytes. TestAssembler_EstimatesItsMemory compares them with the heap.

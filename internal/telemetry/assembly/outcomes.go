@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // This file gives an outcome to each scrape that does not become a point: a discarded scrape, a

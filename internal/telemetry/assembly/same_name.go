@@ -3,7 +3,7 @@ package assembly
 import (
 	"cmp"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // The first point of a histogram is ingested only if its label set is new: it must have appeared

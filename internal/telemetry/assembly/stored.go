@@ -3,8 +3,8 @@ package assembly
 import (
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // checkpointsPerRead bounds the checkpoints that are read at once, because their size is unknown

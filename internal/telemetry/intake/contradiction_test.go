@@ -7,7 +7,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

@@ -5,8 +5,8 @@ import (
 
 	metrics "go.opentelemetry.io/proto/otlp/metrics/v1"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 

@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
-	"github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 func TestResponse_ReportsVerdicts(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/klauspost/compress/snappy"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 const ms = 1_000_000

@@ -9,7 +9,7 @@ import (
 	"github.com/klauspost/compress/snappy"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
-	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // A record is a version byte and a Snappy block, which holds a sequence of items. Numbers without a

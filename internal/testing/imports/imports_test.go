@@ -53,10 +53,11 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 	only(module + "internal/server/nodetest") // it is only for tests
 	only("github.com/spf13/", "cmd/")
 	only("github.com/prometheus/", "internal/server/metrics", "internal/telemetry/remotewrite/writetest",
-		"internal/telemetry/promql", "internal/telemetry/promql/", "internal/telemetry/promapi", "cmd/dmt/internal/importer", "cmd/dmt/internal/importer/")
+		"internal/server/promql", "internal/server/promql/", "internal/server/promapi", "cmd/dmt/internal/importer", "cmd/dmt/internal/importer/")
 	only("github.com/guptarohit/asciigraph", "internal/render/plot")
 	only("go.opentelemetry.io/", "internal/telemetry/otlp")
 	only(module+"internal/api", "internal/", "client", "cmd/")
+	only(module+"internal/render", "internal/", "cmd/")
 	only(module+"internal/testing/", "internal/testing/", "internal/server/nodetest", "client/clustertest", "cmd/dmt/internal/bench")
 
 	for pkg, imports := range deps(t, "./window/...") {
@@ -123,11 +124,14 @@ func TestImports_TelemetryHasOnlyTheseUsers(t *testing.T) {
 		"storage/internal/marks":   "layout stream",
 	}
 
-	telemetry := []string{"internal/telemetry/", "internal/stream", "internal/stream/"}
+	telemetry := []string{
+		"internal/telemetry/", "internal/server/receiver", "internal/server/promapi", "internal/server/promql", "internal/server/promql/",
+		"internal/server/upstream",
+	}
 	for pkg, imports := range deps(t, "./...") {
 		for _, imported := range imports {
 			imported = strings.TrimPrefix(imported, module)
-			name := strings.TrimPrefix(strings.TrimPrefix(imported, "internal/"), "telemetry/")
+			name := strings.TrimPrefix(strings.TrimPrefix(imported, "internal/server/"), "internal/telemetry/")
 			if matches(imported, telemetry) && !matches(pkg, telemetry) && !slices.Contains(strings.Fields(allowed[pkg]), name) {
 				t.Errorf("%s imports %s, want only [%s] of the integrations", pkg, imported, allowed[pkg])
 			}

@@ -30,15 +30,13 @@ func readLayers(t *testing.T) layers {
 	}
 
 	l := make(layers)
-	rows := regexp.MustCompile(`(?m)^\| (\d+) \| ([^|]+) \|`).FindAllStringSubmatch(string(text), -1)
+	rows := regexp.MustCompile("(?m)^\\| (\\d+) \\| `([^`]+)` \\|").FindAllStringSubmatch(string(text), -1)
 	for row, cells := range rows {
 		layer, err := strconv.Atoi(cells[1])
 		if err != nil {
 			t.Fatal(err)
 		}
-		for dir := range strings.SplitSeq(cells[2], ", ") {
-			l[strings.Trim(dir, "`")] = place{layer, row}
-		}
+		l[cells[2]] = place{layer, row}
 	}
 	return l
 }
@@ -106,6 +104,24 @@ func TestLayers_NameExistingDirectories(t *testing.T) {
 	}
 }
 
+func TestLayers_KeepTheCoreAboveAllOfInternalButTheServer(t *testing.T) {
+	l := readLayers(t)
+	for dir := range l {
+		if !strings.HasPrefix(dir, "internal/") {
+			continue
+		}
+		if path.Dir(dir) != "internal" {
+			t.Errorf("%s has a row for %s; move that package to a folder of its layer", architecture, dir)
+		}
+
+		for _, core := range []string{"storage", "raftfsm", "client"} {
+			if got, want := l.allowsImport(dir, core), dir == "internal/server"; got != want {
+				t.Errorf("allowsImport(%s, %s) = %v, want %v", dir, core, got, want)
+			}
+		}
+	}
+}
+
 func TestArchitecture_FollowsAValueThroughExistingFunctions(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join(root, architecture))
 	steps := regexp.MustCompile("(?m)^\\| \\d+\\. \\| `(.*?)` \\|(.*)").FindAllStringSubmatch(string(text), -1)
@@ -132,10 +148,10 @@ func TestLayers_AllowOnlyImportsDownwards(t *testing.T) {
 		importer, imported string
 		want               bool
 	}{
-		{"storage", "internal/stream", true},
-		{"internal/stream", "storage", false},
-		{"internal/telemetry/otlp", "internal/stream", true},
-		{"storage", "internal/api", false},
+		{"storage", "internal/telemetry/stream", true},
+		{"internal/telemetry/stream", "storage", false},
+		{"internal/telemetry/otlp", "internal/telemetry/stream", true},
+		{"internal/telemetry/otlp", "internal/query/match", false},
 		{"internal/api", "storage", false},
 		{"client/clustertest", "internal/server", true},
 		{"client/spool", "internal/server", false},

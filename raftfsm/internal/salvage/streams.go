@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/stream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // Checkpoints and layout records contain lists of bucket edges, of which a fleet has few. The file

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // From ClusterFormat2 on, the leader chooses which streams to evict, and proposes a write with

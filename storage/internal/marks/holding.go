@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // HoldingStream is a stream whose checkpoint holds values.

@@ -15,8 +15,8 @@ import (
 	"iter"
 	"time"
 
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 )
 

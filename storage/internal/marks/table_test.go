@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // checkpoint returns a checkpoint whose group and family have the given hash.

@@ -19,9 +19,9 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/upstream"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream/streamtest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 )

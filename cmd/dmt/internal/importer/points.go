@@ -8,8 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/importer/source"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
-	metricstream "github.com/distributed-median-tracker/dmt/internal/stream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
+	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 )
 
 // replicaReachMs is the distance within which a point of a preferred replica replaces that of another. It

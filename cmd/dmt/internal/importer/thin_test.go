@@ -7,7 +7,7 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/stream/streamtest"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream/streamtest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
