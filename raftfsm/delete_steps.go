@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // stepRetryInterval is the pause after the steps of a delete or quarantine have failed. Queries of its name
@@ -44,7 +44,7 @@ func (n *Node) continueRemovals() error {
 		return []any{"remaining_label_sets", n.db.Stats().RemovalBacklog}
 	})()
 
-	return n.db.ContinueRemovals(n.ctx, func(step *removalstep.Step) error {
+	return n.db.ContinueRemovals(n.ctx, func(step *storage.RemovalStep) error {
 		// A verification waits in Apply for the rows of the steps before it, so it excludes them until then.
 		select {
 		case n.verifyStartSem <- struct{}{}:

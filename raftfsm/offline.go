@@ -229,3 +229,6 @@ func compactLog(group string) (c Compaction, err error) {
 	c.After, c.Took = raftlog.ReadPageBytes(path), time.Since(began)
 	return c, nil
 }
+
+// EpochBeganSince reports whether the restore or recovery that named an epoch ran in the second of t, or later.
+func EpochBeganSince(epoch string, t time.Time) bool { return epoch >= datadir.EpochPrefix(t) }

@@ -15,8 +15,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -71,7 +70,7 @@ func (db *erasureDB) run(e *Entry) {
 }
 
 func (db *erasureDB) continueRemovals() {
-	err := db.ContinueRemovals(ctx, func(step *removalstep.Step) error {
+	err := db.ContinueRemovals(ctx, func(step *RemovalStep) error {
 		db.apply(&Entry{Kind: KindRemovalStep, RemovalStep: step})
 		return nil
 	})
@@ -203,7 +202,7 @@ func (db *erasureDB) wantNoSecret() {
 // isBlocked reports whether an import would skip some time of a series.
 func (db *erasureDB) isBlocked(metric, node string) bool {
 	db.t.Helper()
-	seams, err := db.SeamsOf(ctx, []pastdata.Series{{Metric: window.Metric(metric), Node: node}})
+	seams, err := db.SeamsOf(ctx, []replay.SeriesID{{Metric: window.Metric(metric), Node: node}})
 	if err != nil {
 		db.t.Fatal(err)
 	}

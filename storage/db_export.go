@@ -5,7 +5,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -48,7 +48,7 @@ func (db *DB) exportSketches(
 			defer release()
 
 			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: s.send, mergedTo: mergedTo, lastSentAt: time.Now()}
-			defer accpool.Put(e.acc)
+			defer evaluate.PutAccumulator(e.acc)
 			index = p.index
 			return e.run(p)
 		})

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -14,11 +14,11 @@ func TestPast_ImportedSeriesLeaveMemoryAndKeepTheirSeams(t *testing.T) {
 	past := f.db
 	at := f.now - day
 
-	var series []pastdata.Series
+	var series []replay.SeriesID
 	var writes []Marked
 	for pod := range 2*eagerArchive.maxPerPass + 1 {
 		metric, node := podMetric(0, pod, 0), podName(0, pod)
-		series = append(series, pastdata.Series{Metric: window.Metric(metric), Node: node})
+		series = append(series, replay.SeriesID{Metric: window.Metric(metric), Node: node})
 		writes = append(writes, Marked{Forget: true, Deltas: []Delta{newDelta(metric, node, at, 1)}})
 	}
 	writes[1].Reports = []SeriesReport{{podMetric(0, 1, 0), podName(0, 1), at - 60, false}}
@@ -35,7 +35,7 @@ func TestPast_ImportedSeriesLeaveMemoryAndKeepTheirSeams(t *testing.T) {
 		}
 
 		got, err := past.SeamsOf(ctx, series[:3])
-		want := []pastdata.Seam{
+		want := []replay.Seam{
 			{At: at, HasValues: true, Stored: []window.Span{{From: at, To: at + 10}}},
 			{At: at - 60, Stored: []window.Span{{From: at - 60, To: at + 10}}},
 			{At: window.MaxTime},
@@ -73,7 +73,7 @@ func TestPast_QuarantinedValuesHaveASeam(t *testing.T) {
 	f.apply(&Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: "x{*}", Nodes: []string{"a"}, Span: allTime}}})
 	f.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta(`x{code="500"}`, "a", f.now, 1)}}))
 
-	got, err := f.db.SeamsOf(ctx, []pastdata.Series{{Metric: `x{code="500"}`, Node: "a"}})
+	got, err := f.db.SeamsOf(ctx, []replay.SeriesID{{Metric: `x{code="500"}`, Node: "a"}})
 	if err != nil || got[0].At != f.now || got[0].Deleted != nil {
 		t.Errorf("Seams = %v, %v; want one at %d, without deletes", got, err, f.now)
 	}
@@ -91,7 +91,7 @@ func TestPast_EachSeriesOmitsAbsentOnes(t *testing.T) {
 	f.apply(marked(0, 0, w))
 
 	var got []string
-	err := f.db.EachPastSeries(ctx, "x", window.Span{From: at, To: at + 600}, nil, func(s pastdata.Series, first int64) {
+	err := f.db.EachPastSeries(ctx, "x", window.Span{From: at, To: at + 600}, nil, func(s replay.SeriesID, first int64) {
 		got = append(got, fmt.Sprint(s.Node, " ", first-at))
 	})
 	slices.Sort(got)
@@ -111,7 +111,7 @@ func TestPast_RunsEncloseValuesWithoutALiveSpan(t *testing.T) {
 	f.apply(marked(0, 0, Marked{Deltas: []Delta{newDelta(hidden, "a", at+3060, 1)}}))
 
 	for _, state := range []string{"in the head", "flushed"} {
-		runs, err := f.db.RunsOf(ctx, []pastdata.Series{{Metric: hidden, Node: "a"}})
+		runs, err := f.db.RunsOf(ctx, []replay.SeriesID{{Metric: hidden, Node: "a"}})
 		var got [][3]int64
 		for _, r := range runs[0] {
 			got = append(got, [3]int64{r.From - at, r.To - at, int64(r.FirstValues)})

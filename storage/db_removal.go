@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -113,7 +112,7 @@ func (db *DB) Older(ctx context.Context, d *Deletion, span window.Span) (bool, e
 // Entry.InSteps, and passes them to commit, which must log each step and return once this DB has applied it.
 // The commands take turns. ContinueRemovals returns when none is unfinished, or after an error. The leader
 // calls it, and a later call continues where any earlier one has stopped.
-func (db *DB) ContinueRemovals(ctx context.Context, commit func(*removalstep.Step) error) error {
+func (db *DB) ContinueRemovals(ctx context.Context, commit func(*RemovalStep) error) error {
 	plans := make(map[uint64]*stepPlan)
 	for {
 		db.mu.RLock()
@@ -132,7 +131,7 @@ func (db *DB) ContinueRemovals(ctx context.Context, commit func(*removalstep.Ste
 				}
 			}
 
-			step := plans[u.index].nextStep(u.index, removalstep.MaxMetrics)
+			step := plans[u.index].nextStep(u.index, MaxStepMetrics)
 			if err := commit(step); err != nil {
 				return err
 			}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -145,7 +144,7 @@ func (db *DB) openSelectorView(ctx context.Context, sel window.Selector, quarant
 
 // openListingView opens a snapshot for the listing of some names, or of all if names is nil. The listing must
 // skip the omitted names, because the snapshot may show their commands half done.
-func (db *DB) openListingView(ctx context.Context, names []string, awaits removalwait.Func) (_ *view, omitted []string, _ error) {
+func (db *DB) openListingView(ctx context.Context, names []string, awaits AwaitFunc) (_ *view, omitted []string, _ error) {
 	// No step will follow in a backup, and a list of several names must not fail because of one.
 	if db.readOnly && len(names) != 1 {
 		v, err := db.openView(ctx, nil)

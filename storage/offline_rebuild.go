@@ -12,7 +12,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
@@ -132,8 +132,8 @@ func (r *rebuilder) run(into *boltfile.File) error {
 	if err := r.copyMeta(); err != nil {
 		return err
 	}
-	r.acc = accpool.Get(r.cluster.Precision)
-	defer accpool.Put(r.acc)
+	r.acc = evaluate.GetAccumulator(r.cluster.Precision)
+	defer evaluate.PutAccumulator(r.acc)
 	for _, step := range []func() error{
 		r.copyCatalogue, r.copyRows, r.copyArchivedSeries, r.finishRemovals, r.reconcileAndRecount,
 		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.copyArchivedLayouts, r.copyPendingList, r.writeState,

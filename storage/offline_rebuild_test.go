@@ -15,7 +15,6 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -235,7 +234,7 @@ func TestRebuild_RepairsTheExpiredRowsOfAnIncompleteDelete(t *testing.T) {
 		db := newDBWithOverdueDelete(t, inSteps)
 		var losses []LossKind
 		db.DB, losses = rebuiltWithout(t, db.DB, table)
-		db.finish(func(*removalstep.Step) {})
+		db.finish(func(*RemovalStep) {})
 
 		if got, err := db.count(ctx, "m"); got != want || err != nil || !slices.Equal(losses, wantLosses) {
 			t.Errorf("in steps: %v, without %s: count = %d, %v with the losses %v, want %d and %v", inSteps, table, got, err, losses, want, wantLosses)

@@ -7,16 +7,15 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
+	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func (v *view) readSeams(ctx context.Context, series []pastdata.Series) ([]pastdata.Seam, error) {
-	seams := make([]pastdata.Seam, len(series))
+func (v *view) readSeams(ctx context.Context, series []replay.SeriesID) ([]replay.Seam, error) {
+	seams := make([]replay.Seam, len(series))
 	byIndex := make(map[int]Series)
 	indexByNodeByMetric := make(map[string]map[uint32]int)
 	for i, s := range series {
@@ -70,7 +69,7 @@ func (v *view) readSeams(ctx context.Context, series []pastdata.Series) ([]pastd
 }
 
 // extendSeam makes the stored time of a series reach its first and last value.
-func extendSeam(seam *pastdata.Seam, values window.Span) {
+func extendSeam(seam *replay.Seam, values window.Span) {
 	if len(seam.Stored) == 0 {
 		seam.Stored = spanset.Set{values}
 	}
@@ -84,7 +83,7 @@ func extendSeam(seam *pastdata.Seam, values window.Span) {
 }
 
 // readRuns implements DB.RunsOf for one series.
-func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []pastdata.Run, err error) {
+func (s *scanner) readRuns(series replay.SeriesID, seam replay.Seam) (runs []replay.Run, err error) {
 	s.restrictToName(series.Metric.Name())
 	grid := s.newRowGrid(nodeRows, nil)
 	coarseGrid := *grid
@@ -108,7 +107,7 @@ func (s *scanner) readRuns(series pastdata.Series, seam pastdata.Seam) (runs []p
 		if wide := coarseGrid.alignOutward(first); wide.From == span.From {
 			first = wide
 		}
-		run := pastdata.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
+		run := replay.Run{Span: span, FirstRows: slices.Collect(spanset.Within(seam.Stored[i:], first))}
 		if i > 0 || seam.HasValues {
 			if run.FirstValues, _, err = s.countValues(series, grid.cover(first)); err != nil {
 				return nil, err
@@ -164,7 +163,7 @@ func (s *scanner) widestCoarseAt(start int64, recorded coarseSpanList) (width wi
 
 // countValues returns the number of a series' values in some buckets, including the quarantined ones.
 // hasRaw is true if a row has only values that came from no histogram.
-func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uint64, hasRaw bool, _ error) {
+func (s *scanner) countValues(series replay.SeriesID, cover []window.Run) (n uint64, hasRaw bool, _ error) {
 	nodes, err := s.lookUpNodes(series.Node)
 	if err != nil {
 		return 0, false, err
@@ -196,7 +195,7 @@ func (s *scanner) countValues(series pastdata.Series, cover []window.Run) (n uin
 	return n, hasRaw, nil
 }
 
-func addDeletedSpans(seams []pastdata.Seam, series []pastdata.Series, history deleteHistory) error {
+func addDeletedSpans(seams []replay.Seam, series []replay.SeriesID, history deleteHistory) error {
 	texts := make(erasure.Dictionary)
 	names := make(map[string]bool)
 	for _, s := range series {
@@ -230,7 +229,7 @@ func addDeletedSpans(seams []pastdata.Seam, series []pastdata.Series, history de
 }
 
 // eachSeriesIn implements DB.EachPastSeries for one part of a name.
-func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit func(pastdata.Series, int64)) error {
+func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit func(replay.SeriesID, int64)) error {
 	metrics, err := metricsAt(l.sets, l.selected)
 	if err != nil {
 		return err
@@ -248,7 +247,7 @@ func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit
 		for node, values := range valuesByNode {
 			s := Series{m.nameWithLabels(), l.nodes.ID(node)}
 			if span.Contains(values.From) || span.Contains(values.To-1) {
-				visit(pastdata.Series(s), values.From)
+				visit(replay.SeriesID(s), values.From)
 			} else if values.Overlaps(span) {
 				enclosing[len(firsts)] = s
 				firsts = append(firsts, values.From)
@@ -259,10 +258,10 @@ func (l *familyLister) eachSeriesIn(ctx context.Context, span window.Span, visit
 	live, err := l.readLiveSpans(ctx, enclosing)
 	for i, spans := range live {
 		if len(spans) == rows.MaxLiveSpans { // the older ones may have been joined
-			spans = spans[len(spans)-arrival.ExactLiveSpans:]
+			spans = spans[len(spans)-ExactLiveSpans:]
 		}
 		if slices.ContainsFunc(spans, func(s rows.LiveSpan) bool { return s.First < span.To && span.From <= s.Last }) {
-			visit(pastdata.Series(enclosing[i]), firsts[i])
+			visit(replay.SeriesID(enclosing[i]), firsts[i])
 		}
 	}
 	return err

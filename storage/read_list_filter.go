@@ -10,7 +10,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -48,7 +47,7 @@ type Filter struct {
 	DistinctLabels []string
 	// Awaits, if not nil, selects the names whose delete, quarantine or release the listing waits for. It omits the
 	// other names with such a command in progress.
-	Awaits removalwait.Func
+	Awaits AwaitFunc
 	// LiveNeed, if not nil, tells LiveGroups the time in which the caller needs the groups with some labels. At other
 	// times their spans may be incomplete, and a group without a needed span may be absent. It must not block or
 	// retain the labels.

@@ -5,13 +5,32 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // A listing must not show a delete, quarantine or release half done. It therefore waits for the commands of the
 // names that it selects, or omits those names if Filter.Awaits permits that.
+
+// AwaitFunc reports whether a listing must wait for a name. If not, the listing omits it. Many callers select more
+// names than they need, and discard the others afterwards. A nil AwaitFunc accepts all names.
+//
+// It runs on the goroutine of the listing, maybe several times for a name. It must not block.
+type AwaitFunc func(NameInRemoval) bool
+
+// Accepts calls f, unless it is nil.
+func (f AwaitFunc) Accepts(n NameInRemoval) bool { return f == nil || f(n) }
+
+// AwaitNone is the AwaitFunc of a listing that omits every name that it would have to wait for.
+func AwaitNone(NameInRemoval) bool { return false }
+
+// NameInRemoval is a metric name with a delete, quarantine or release in progress. Its lists include all that the
+// name has before and after that command.
+type NameInRemoval struct {
+	Name   string
+	Units  []string // the values of window.UnitLabel
+	Labels []string // stored label names; empty on a gateway
+}
 
 // removalsInProgress is RemovalsInProgress with DB.mu held.
 func (ms *memoryState) removalsInProgress() namesByCommand {
@@ -67,9 +86,9 @@ func (v *view) selectNamesInProgress(ctx context.Context, inProgress namesByComm
 }
 
 // findNeededName returns the first of some names that a listing may not omit, or "".
-func (v *view) findNeededName(ctx context.Context, names []string, awaits removalwait.Func) (string, error) {
+func (v *view) findNeededName(ctx context.Context, names []string, awaits AwaitFunc) (string, error) {
 	for _, name := range names {
-		described := removalwait.Name{Name: name}
+		described := NameInRemoval{Name: name}
 		if err := v.guard(func() error { return v.addLabelsAndUnits(ctx, &described) }); err != nil {
 			return "", err
 		}
@@ -82,7 +101,7 @@ func (v *view) findNeededName(ctx context.Context, names []string, awaits remova
 
 // addLabelsAndUnits reads only the indexes, which also have the deleted metrics. It includes the shadows,
 // whose values a release may bring back.
-func (v *view) addLabelsAndUnits(ctx context.Context, n *removalwait.Name) error {
+func (v *view) addLabelsAndUnits(ctx context.Context, n *NameInRemoval) error {
 	for _, prefix := range []string{"", rows.ShadowMark} {
 		r, err := v.readFamily(ctx, prefix+n.Name, seesAllMetrics)
 		if err != nil {

@@ -9,8 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -34,11 +32,11 @@ func TestListings_WaitOnlyForTheNamesThatTheyNeed(t *testing.T) {
 		f("both names", ctx, Filter{Names: []string{"n", "m"}}, true)
 		f("other names", ctx, Filter{Names: []string{"n", "o"}}, false)
 		f("a scope without m", VisibleNames(ctx, func(name string) bool { return name != "m" }), Filter{}, false)
-		f("a caller that needs m", ctx, Filter{Awaits: func(n removalwait.Name) bool { return n.Name == "m" }}, true)
-		f("a caller that needs none", ctx, Filter{Awaits: removalwait.Never}, false)
+		f("a caller that needs m", ctx, Filter{Awaits: func(n NameInRemoval) bool { return n.Name == "m" }}, true)
+		f("a caller that needs none", ctx, Filter{Awaits: AwaitNone}, false)
 
 		// The last step leaves rows to rewrite.
-		db.finish(func(*removalstep.Step) {})
+		db.finish(func(*RemovalStep) {})
 		if got := slices.Collect(maps.Values(db.RemovalsInProgress())); !slices.Equal(got, []string{"m"}) {
 			t.Errorf("RemovalsInProgress after the last step has %q, want m", got)
 		}
@@ -84,9 +82,9 @@ func TestListings_DescribeAnOmittedNameWithItsArchivedMetrics(t *testing.T) {
 	}
 }
 
-func describeOmittedName(t *testing.T, db *DB) (omitted removalwait.Name) {
+func describeOmittedName(t *testing.T, db *DB) (omitted NameInRemoval) {
 	t.Helper()
-	record := func(n removalwait.Name) bool {
+	record := func(n NameInRemoval) bool {
 		omitted = n
 		return false
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -69,7 +68,9 @@ type rowMerger struct {
 	acc *sketch.Accumulator // from accpool
 }
 
-func newRowMerger(s *scanner) rowMerger { return rowMerger{s, accpool.Get(s.cluster.Precision)} }
+func newRowMerger(s *scanner) rowMerger {
+	return rowMerger{s, evaluate.GetAccumulator(s.cluster.Precision)}
+}
 
 // eachLogicalBucket calls fn for each bucket of a metric in a span, with the stored buckets and head
 // buckets that make it up.
@@ -277,7 +278,7 @@ func (w *rowWalker) hasExpired(metric uint32, at int64) bool {
 
 func (v *view) walk(ctx context.Context, fn func(Row) error) error {
 	w := &rowWalker{rowMerger: newRowMerger(newScanner(ctx, v, defaultQueryLimits.withoutRowLimit())), onRow: fn}
-	defer accpool.Put(w.acc)
+	defer evaluate.PutAccumulator(w.acc)
 	w.metricsByCutoff = make(map[int64]*rows.NodeSet)
 
 	return v.guard(func() error {

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/mergecache"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -129,8 +128,8 @@ func (r *dayReader) findMerge(t *metricSnapshot, span window.Span) (mergecache.M
 	}
 
 	var nodes rows.NodeSet
-	acc := accpool.Get(r.cluster.Precision)
-	defer accpool.Put(acc)
+	acc := evaluate.GetAccumulator(r.cluster.Precision)
+	defer evaluate.PutAccumulator(acc)
 	rowError := func(start int64, err error) error {
 		return r.RowError(evaluate.Row{Metric: t.metric.name, Bucket: r.width.Bucket(start), Node: fleetRowNodeNumber}, err)
 	}

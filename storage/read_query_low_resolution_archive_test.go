@@ -5,7 +5,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -70,7 +69,7 @@ func TestLowResolution_EndsWithTheDeleteOfAnEmptyArchivedMetric(t *testing.T) {
 		e := deletion(0, 0, coarsenedMetric, allTime)
 		e.InSteps = inSteps
 		db.apply(e)
-		err := db.ContinueRemovals(ctx, func(step *removalstep.Step) error {
+		err := db.ContinueRemovals(ctx, func(step *RemovalStep) error {
 			db.apply(&Entry{Kind: KindRemovalStep, RemovalStep: step})
 			return nil
 		})

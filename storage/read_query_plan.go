@@ -15,7 +15,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
-	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -352,7 +351,7 @@ func (p *planner) checkMetricKnown() error {
 
 	quarantines, err := p.countQuarantines(allTime)
 	if quarantines > 0 {
-		return unknownmetric.Error{Cause: fmt.Sprintf("%q: all of its values are quarantined", c.selector), AllQuarantined: true}
+		return UnknownMetricError{Cause: fmt.Sprintf("%q: all of its values are quarantined", c.selector), AllQuarantined: true}
 	}
 	return cmp.Or(err, unknownMetricError(c.selector.String(), p.query.Quarantined))
 }

@@ -13,7 +13,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -361,7 +360,7 @@ func (s *sketchScan) ReadUntil(end int64, yield func(int, evaluate.Row) error) e
 // sumFor returns the accumulator for values that stand in for the rows of a bucket.
 func (s *sketchScan) sumFor(b *bucketRows) *sketch.Accumulator {
 	if s.sum == nil {
-		s.sum = accpool.Get(s.cluster.Precision)
+		s.sum = evaluate.GetAccumulator(s.cluster.Precision)
 		s.sumRow = b.storedFleetRow()
 	}
 	return s.sum
@@ -375,7 +374,7 @@ func (s *sketchScan) yieldSum(yield func(int, evaluate.Row) error) error {
 	}
 
 	s.sumRow.Sketch = sum.AppendCompact(nil)
-	accpool.Put(sum)
+	evaluate.PutAccumulator(sum)
 	s.sum = nil
 	return yield(0, s.sumRow)
 }
@@ -457,8 +456,8 @@ func (s *scanner) mergeHeadBucket(m *metric, c bucketView) (mergedDeltas, error)
 	if len(c.deltas) <= maxUnmergedDeltas {
 		return mergedDeltas{}, nil
 	}
-	acc := accpool.Get(s.cluster.Precision)
-	defer accpool.Put(acc)
+	acc := evaluate.GetAccumulator(s.cluster.Precision)
+	defer evaluate.PutAccumulator(acc)
 	m.mergeCacheMu.Lock()
 	defer m.mergeCacheMu.Unlock()
 	return c.bucket.mergeAndCacheDeltas(c.deltas, maxUnmergedDeltas, acc, s.cluster.Precision, new(yielder))

@@ -14,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv/dataset"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -144,7 +143,7 @@ func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
 
 	for _, metric := range []window.Metric{"m", "x", `m{a="2"}`} {
 		_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric}))
-		want := unknownmetric.Error{Cause: fmt.Sprintf("%q", metric)}
+		want := UnknownMetricError{Cause: fmt.Sprintf("%q", metric)}
 		if !errors.Is(err, window.ErrUnknownMetric) || !errors.Is(err, want) {
 			t.Errorf("Query(%s) = %v, want %v", metric, err, want)
 		}

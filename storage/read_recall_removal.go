@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -154,7 +153,7 @@ func (f needsFinder) findLivenessRows(ctx context.Context, run *removalRun, metr
 }
 
 // findNeedsOfStep finds the metrics that a step makes its command reach.
-func (f needsFinder) findNeedsOfStep(step *removalstep.Step) error {
+func (f needsFinder) findNeedsOfStep(step *RemovalStep) error {
 	at := f.appliedState.unfinishedRemovals.ofIndex(step.Command)
 	if at < 0 {
 		return nil

@@ -6,7 +6,6 @@ import (
 	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -22,7 +21,7 @@ type stepPlan struct {
 	metrics rows.NodeSet
 	// livenessRows is an upper bound for each metric in which a delete may change several liveness rows.
 	livenessRows map[uint32]uint32
-	storedFrom   int64 // see removalstep.Step
+	storedFrom   int64 // see RemovalStep
 }
 
 // find fills the plan. It reads the index of the name, but the records only of metrics with several nodes.
@@ -99,8 +98,8 @@ func (p *stepPlan) addWhere(v *view, u *unfinishedRemoval, mayChange func(number
 }
 
 // nextStep takes the metrics of one step out of the plan.
-func (p *stepPlan) nextStep(command uint64, maxMetrics int) *removalstep.Step {
-	step := &removalstep.Step{Command: command, StoredFrom: p.storedFrom}
+func (p *stepPlan) nextStep(command uint64, maxMetrics int) *RemovalStep {
+	step := &RemovalStep{Command: command, StoredFrom: p.storedFrom}
 	livenessRows := 0
 	for n := p.metrics.Ceil(0); n >= 0; n = p.metrics.Ceil(n) {
 		if len(step.Metrics) == maxMetrics || livenessRows >= maxLivenessRowsPerStep {

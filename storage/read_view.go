@@ -11,7 +11,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -200,9 +199,9 @@ func (v *view) checkVisible(ctx context.Context) error {
 // if quarantined is set.
 func unknownMetricError(name string, quarantined bool) error {
 	if quarantined {
-		return unknownmetric.Error{Cause: fmt.Sprintf("nothing of %q is quarantined", name)}
+		return UnknownMetricError{Cause: fmt.Sprintf("nothing of %q is quarantined", name)}
 	}
-	return unknownmetric.Error{Cause: fmt.Sprintf("%q", name)}
+	return UnknownMetricError{Cause: fmt.Sprintf("%q", name)}
 }
 
 // metricSnapshot is a metric or total that a query reads, as of the snapshot.

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/share"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -125,7 +124,7 @@ type recentSeries struct {
 	lastWriteMinute int32
 	hasValues       bool                  // false for a series with only reports, which the census omits
 	origin          federation.SenderKind // of its last point
-	history         arrival.History
+	history         arrivalHistory
 }
 
 func (s *recentSeries) hasNotEnded() bool { return s.Signal != rows.SignalEnd }

@@ -10,7 +10,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage/internal/dedup"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
@@ -119,7 +118,7 @@ type Entry struct {
 	// readers wait until the steps of DB.ContinueRemovals are applied. It needs ClusterFormat9.
 	InSteps bool
 	// RemovalStep is the payload of KindRemovalStep.
-	RemovalStep *removalstep.Step
+	RemovalStep *RemovalStep
 	// Pending is the payload of KindPending.
 	Pending PendingRecord
 	// Erased is the payload of KindErase.

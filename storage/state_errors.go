@@ -44,6 +44,23 @@ var (
 	ErrSlowReader = errors.New("storage: query aborted: client read too slowly")
 )
 
+// UnknownMetricError reports that a metric has no values. It matches window.ErrUnknownMetric.
+type UnknownMetricError struct {
+	Cause          string // names the metric, for people
+	AllQuarantined bool   // the metric has values, but quarantines hide them all
+}
+
+func (e UnknownMetricError) Error() string { return e.Cause + ": " + window.ErrUnknownMetric.Error() }
+func (e UnknownMetricError) Unwrap() error { return window.ErrUnknownMetric }
+
+// WithNote returns e with a further sentence, unless that is empty.
+func (e UnknownMetricError) WithNote(note string) UnknownMetricError {
+	if note != "" {
+		e.Cause += "; " + note
+	}
+	return e
+}
+
 // DamagedError reports a corrupt or missing record in the state file. The operation fails rather
 // than return a result without that record.
 type DamagedError struct {

@@ -5,10 +5,13 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
+
+// ExactLiveSpans is the number of a series' newest live spans in which storage closes no gap. Older ones may
+// include times at which the series did not exist. It determines replicated state, so it must not change.
+const ExactLiveSpans = 8
 
 // Liveness records when each series was live. It is derived from three kinds of event, called
 // signals: a value, a liveness report, and the end of a series. Each signal belongs to one base
@@ -100,7 +103,7 @@ func addLivenessSignal(spans []rows.LiveSpan, at int64, signal rows.Signal, base
 	// There are too many spans, so close the shortest gap in the older half of the list. This
 	// preserves recent gaps and long gaps.
 	shortest := 0
-	for i := range rows.MaxLiveSpans - arrival.ExactLiveSpans {
+	for i := range rows.MaxLiveSpans - ExactLiveSpans {
 		if spans[i+1].First-spans[i].Last < spans[shortest+1].First-spans[shortest].Last {
 			shortest = i
 		}

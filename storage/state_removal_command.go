@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -93,7 +92,7 @@ const maxUnfinishedRemovals = 64
 //
 //	see Deletion.append . u8 kind . uvarint index . zigzag clock (ms) . zigzag aligned from . zigzag aligned to (s)
 //	per tier: zigzag node cutoff . zigzag fleet cutoff (s), for the name and then without retention rules
-//	uvarint next metric . uvarint end metric . uvarint remaining . done early: see removalstep.AppendNumbers
+//	uvarint next metric . uvarint end metric . uvarint remaining . done early: see binread.AppendAscending
 type unfinishedRemoval struct {
 	removalCommand
 	// Only the metrics from nextMetric to before endMetric may still be changed. The later ones are newer than
@@ -128,7 +127,7 @@ func (u *unfinishedRemoval) append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(u.nextMetric))
 	b = binary.AppendUvarint(b, uint64(u.endMetric))
 	b = binary.AppendUvarint(b, uint64(u.remaining))
-	return removalstep.AppendNumbers(b, u.doneEarly)
+	return binread.AppendAscending(b, u.doneEarly)
 }
 
 // readUnfinishedRemoval decodes one command, and checks it against the state's numbers of metrics and tiers.
@@ -149,7 +148,7 @@ func readUnfinishedRemoval(r *binread.Reader, metrics uint32, tiers int) (u unfi
 	u.nextMetric = uint32(r.Number("next metric", uint64(metrics)))
 	u.endMetric = uint32(r.Number("end metric", uint64(metrics)))
 	u.remaining = uint32(r.Number("remaining metrics", math.MaxUint32))
-	u.doneEarly = removalstep.ReadNumbers(r, len(r.Rest))
+	u.doneEarly = r.Ascending("metrics", len(r.Rest))
 
 	if r.Err == nil {
 		if err := u.Check(); err != nil {

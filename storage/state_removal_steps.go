@@ -2,8 +2,6 @@ package storage
 
 import (
 	"slices"
-
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 )
 
 // From ClusterFormat9 on, the entry of a delete, quarantine or release only records the command. The leader
@@ -30,7 +28,7 @@ func (sm *stateMachine) beginSteps(run *removalRun) {
 
 // applyRemovalStep applies an entry of KindRemovalStep. The command may have ended already, because a new
 // leader can repeat steps.
-func (sm *stateMachine) applyRemovalStep(step *removalstep.Step, index uint64) {
+func (sm *stateMachine) applyRemovalStep(step *RemovalStep, index uint64) {
 	at := sm.appliedState.unfinishedRemovals.ofIndex(step.Command)
 	if at < 0 {
 		return

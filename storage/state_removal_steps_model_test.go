@@ -4,8 +4,6 @@ import (
 	"cmp"
 
 	"pgregory.net/rapid"
-
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 )
 
 // runSteps ends the unfinished command in tiny steps, with any other events between them. The model has
@@ -26,7 +24,7 @@ func (m *tierMachine) runSteps(mayFlush bool) (isSameState bool) {
 	}
 
 	var plan *stepPlan
-	var logged []*removalstep.Step
+	var logged []*RemovalStep
 	for len(m.db.appliedState.unfinishedRemovals) > 0 {
 		u := &m.db.appliedState.unfinishedRemovals[0]
 		if plan == nil || rapid.IntRange(0, 3).Draw(m.t, "a new leader plans") == 0 {
@@ -79,7 +77,7 @@ func (m *tierMachine) rebuildAlone() {
 		m.t.Fatalf("Open: %v", err)
 	}
 	defer db.Kill()
-	err = db.ContinueRemovals(ctx, func(step *removalstep.Step) error {
+	err = db.ContinueRemovals(ctx, func(step *RemovalStep) error {
 		index, term := db.Applied()
 		_, err := db.Apply(&Entry{Index: index + 1, Term: term, Kind: KindRemovalStep, RemovalStep: step, ClockMs: db.ClockMs()})
 		return err

@@ -15,7 +15,6 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -39,7 +38,7 @@ func (f *agedFleet) removeInSteps(e *Entry) (metrics int) {
 	e.InSteps = true
 	f.apply(e)
 
-	err := f.db.ContinueRemovals(ctx, func(step *removalstep.Step) error {
+	err := f.db.ContinueRemovals(ctx, func(step *RemovalStep) error {
 		metrics += len(step.Metrics)
 		f.apply(&Entry{Kind: KindRemovalStep, RemovalStep: step})
 		return nil
@@ -155,9 +154,9 @@ func (db *stepsDB) begin(e *Entry) Outcome {
 }
 
 // finish applies all steps, and calls afterStep after each.
-func (db *stepsDB) finish(afterStep func(*removalstep.Step)) {
+func (db *stepsDB) finish(afterStep func(*RemovalStep)) {
 	db.t.Helper()
-	err := db.ContinueRemovals(ctx, func(step *removalstep.Step) error {
+	err := db.ContinueRemovals(ctx, func(step *RemovalStep) error {
 		db.apply(&Entry{Kind: KindRemovalStep, RemovalStep: step})
 		afterStep(step)
 		return nil
@@ -180,19 +179,19 @@ func (db *stepsDB) count(ctx context.Context, selector string) (count uint64, _ 
 
 func TestRemovalSteps_AreBoundedAndReportTheBacklog(t *testing.T) {
 	t.Parallel()
-	const labelSets = 2*removalstep.MaxMetrics + 5
+	const labelSets = 2*MaxStepMetrics + 5
 	db := newStepsDB(t, labelSets)
 	removal := db.begin(deletion(0, 0, "m{*}", allTime)).Removal
 
 	var sizes, backlogs []int
-	db.finish(func(step *removalstep.Step) {
+	db.finish(func(step *RemovalStep) {
 		sizes = append(sizes, len(step.Metrics))
 		backlogs = append(backlogs, db.Stats().RemovalBacklog)
 	})
-	if want := []int{removalstep.MaxMetrics, removalstep.MaxMetrics, 5}; !slices.Equal(sizes, want) {
+	if want := []int{MaxStepMetrics, MaxStepMetrics, 5}; !slices.Equal(sizes, want) {
 		t.Errorf("the steps have %v metrics, want %v", sizes, want)
 	}
-	if want := []int{labelSets, labelSets - removalstep.MaxMetrics, 5}; !slices.Equal(backlogs, want) {
+	if want := []int{labelSets, labelSets - MaxStepMetrics, 5}; !slices.Equal(backlogs, want) {
 		t.Errorf("the backlog after each step is %v, want %v", backlogs, want)
 	}
 
@@ -204,7 +203,7 @@ func TestRemovalSteps_AreBoundedAndReportTheBacklog(t *testing.T) {
 
 func TestStepPlan_EndsAStepAtItsLimitOfLivenessRows(t *testing.T) {
 	p := &stepPlan{metrics: *newNodeSet([]uint32{1, 2, 3}), livenessRows: map[uint32]uint32{2: maxLivenessRowsPerStep}}
-	if step := p.nextStep(9, removalstep.MaxMetrics); !slices.Equal(step.Metrics, []uint32{1, 2}) || step.Remaining != 1 {
+	if step := p.nextStep(9, MaxStepMetrics); !slices.Equal(step.Metrics, []uint32{1, 2}) || step.Remaining != 1 {
 		t.Errorf("nextStep = %+v, want the metrics 1 and 2, and one remaining", step)
 	}
 }
@@ -254,7 +253,7 @@ func TestRemovalSteps_OnlyAffectedReadersWait(t *testing.T) {
 			t.Fatalf("a query has seen %d values of a delete that has no steps yet", <-counts)
 		}
 
-		db.finish(func(*removalstep.Step) {})
+		db.finish(func(*RemovalStep) {})
 		if got := <-counts + <-counts; got != 0 {
 			t.Errorf("the waiting queries count %d values, want 0", got)
 		}
@@ -304,7 +303,7 @@ func TestRemovalSteps_KeepRowsThatExpireMeanwhile(t *testing.T) {
 			}
 			mustFlush(t, db.DB)
 		}
-		db.finish(func(*removalstep.Step) { mustFlush(t, db.DB) })
+		db.finish(func(*RemovalStep) { mustFlush(t, db.DB) })
 
 		if got, err := db.count(ctx, "m{*}"); got != 2 || err != nil {
 			t.Errorf("after an entry of the kind %v, count = %d, %v, want the 2 values of the other node", command.Kind, got, err)
@@ -315,7 +314,7 @@ func TestRemovalSteps_KeepRowsThatExpireMeanwhile(t *testing.T) {
 func TestRemovalSteps_NeedFormat9(t *testing.T) {
 	inSteps := deletion(2, 0, "m", allTime)
 	inSteps.InSteps = true
-	for _, e := range []*Entry{inSteps, {Index: 2, Kind: KindRemovalStep, RemovalStep: new(removalstep.Step)}} {
+	for _, e := range []*Entry{inSteps, {Index: 2, Kind: KindRemovalStep, RemovalStep: new(RemovalStep)}} {
 		sm, _, _ := newParts(t)
 		sm.cluster.Format = ClusterFormat8
 		if _, err := sm.applyEntry(e); err == nil {
@@ -382,7 +381,7 @@ func TestRemovalSteps_CountTowardsTheSizeOfTheHead(t *testing.T) {
 	db := newStepsDB(t, 10)
 	mustFlush(t, db.DB)
 	db.begin(quarantine(0, 0, false, "m{*}", allTime))
-	db.finish(func(*removalstep.Step) {})
+	db.finish(func(*RemovalStep) {})
 
 	if got, _ := db.HeadBytes(); got < 10*stepRemovalBytes {
 		t.Errorf("HeadBytes = %d, want at least %d", got, 10*stepRemovalBytes)

@@ -12,11 +12,10 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func ignoreStep(*removalstep.Step) {}
+func ignoreStep(*RemovalStep) {}
 
 func (db *stepsDB) wantCount(selector string, want uint64) {
 	db.t.Helper()
@@ -48,7 +47,7 @@ func TestRemovalSteps_ReachEachMetricOnce(t *testing.T) {
 			write(5, 4, 5)
 			write(3, 9)
 			for _, number := range []uint32{1, 2} {
-				db.apply(&Entry{Kind: KindRemovalStep, RemovalStep: &removalstep.Step{Command: command.Index, Metrics: []uint32{number}, Remaining: 1}})
+				db.apply(&Entry{Kind: KindRemovalStep, RemovalStep: &RemovalStep{Command: command.Index, Metrics: []uint32{number}, Remaining: 1}})
 			}
 			write(0, 1)
 		}

@@ -3,7 +3,7 @@ package storage
 import (
 	"sync"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 )
 
 // A flush is deferred while the head has many streams with few points each. Every flush writes the
@@ -51,8 +51,8 @@ func premergeBuckets(buckets []largeBucket, headLock sync.Locker, names *catalog
 	if len(buckets) == 0 {
 		return
 	}
-	acc := accpool.Get(precision)
-	defer accpool.Put(acc)
+	acc := evaluate.GetAccumulator(precision)
+	defer evaluate.PutAccumulator(acc)
 	var y yielder
 	for _, b := range buckets {
 		headLock.Lock()

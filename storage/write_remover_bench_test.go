@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -49,7 +48,7 @@ func BenchmarkRemovalOfPastLabelSets(b *testing.B) {
 						b.StartTimer()
 
 						db.apply(e)
-						db.finish(func(*removalstep.Step) {})
+						db.finish(func(*RemovalStep) {})
 						if err := db.Settled(ctx, "m{*}"); err != nil {
 							b.Fatal(err)
 						}

@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/boltfile"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -69,8 +69,8 @@ func newRowTx(c *catalogue, cluster Cluster, fileState, newState state) *rowTx {
 // update begins the transaction, calls write, and commits unless there was an error.
 func (tx *rowTx) update(file *boltfile.File, write func() error) error {
 	if tx.cluster.ID != "" {
-		tx.acc = accpool.Get(tx.cluster.Precision)
-		defer accpool.Put(tx.acc)
+		tx.acc = evaluate.GetAccumulator(tx.cluster.Precision)
+		defer evaluate.PutAccumulator(tx.acc)
 	}
 	return fileops.Guard(func() error {
 		bolt, err := file.Begin(true)

@@ -4,7 +4,6 @@ package erasure
 
 import (
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 )
 
 // MaxNames limits the metrics of an entry, and its nodes. Each needs about 1.5 KiB while the entry is applied. With
@@ -16,12 +15,12 @@ type Names struct{ Metrics, Nodes []uint32 }
 
 // Append appends
 //
-//	metrics . nodes        see removalstep.AppendNumbers
+//	metrics . nodes        see binread.AppendAscending
 func (n Names) Append(b []byte) []byte {
-	return removalstep.AppendNumbers(removalstep.AppendNumbers(b, n.Metrics), n.Nodes)
+	return binread.AppendAscending(binread.AppendAscending(b, n.Metrics), n.Nodes)
 }
 
 // ReadNames decodes the output of Append.
 func ReadNames(r *binread.Reader) Names {
-	return Names{Metrics: removalstep.ReadNumbers(r, MaxNames), Nodes: removalstep.ReadNumbers(r, MaxNames)}
+	return Names{Metrics: r.Ascending("metrics", MaxNames), Nodes: r.Ascending("nodes", MaxNames)}
 }

@@ -16,7 +16,6 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -47,7 +46,7 @@ func beginDelete(t *testing.T, c *clustertest.Cluster, selector string) (finish 
 		t.Fatal(err)
 	}
 	return func() {
-		err := db.ContinueRemovals(t.Context(), func(step *removalstep.Step) error {
+		err := db.ContinueRemovals(t.Context(), func(step *storage.RemovalStep) error {
 			return apply(&storage.Entry{Kind: storage.KindRemovalStep, RemovalStep: step})
 		})
 		if err != nil {

@@ -8,7 +8,6 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
@@ -101,7 +100,7 @@ func (s *Server) describeRetentionRules(ctx context.Context, change *retention.R
 		}
 		return before.MaxAgeSeconds(name) != 0
 	}
-	isQuarantined, err := s.listStoredNames(ctx, func(n removalwait.Name) bool { return isShown(n.Name) })
+	isQuarantined, err := s.listStoredNames(ctx, func(n storage.NameInRemoval) bool { return isShown(n.Name) })
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +129,7 @@ func (s *Server) describeRetentionRules(ctx context.Context, change *retention.R
 
 // listStoredNames returns the names that the caller can see, and whether each has a quarantine. A name may
 // have only quarantined values, which no listing shows.
-func (s *Server) listStoredNames(ctx context.Context, awaits removalwait.Func) (isQuarantined map[string]bool, _ error) {
+func (s *Server) listStoredNames(ctx context.Context, awaits storage.AwaitFunc) (isQuarantined map[string]bool, _ error) {
 	listed, err := s.raftNode.Store().Names(ctx, storage.Filter{Awaits: awaits})
 	if err != nil {
 		return nil, err

@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -70,13 +69,13 @@ type worker struct {
 func newMerger(source Source, o Options) *merger {
 	return &merger{
 		source: source, precision: o.Precision, countsOnly: o.CountsOnly, batching: cmp.Or(o.Batching, defaultBatching),
-		workers: []*worker{{acc: accpool.Get(o.Precision)}}, memory: o.Memory,
+		workers: []*worker{{acc: GetAccumulator(o.Precision)}}, memory: o.Memory,
 	}
 }
 
 func (m *merger) close() {
 	for _, w := range m.workers {
-		accpool.Put(w.acc)
+		PutAccumulator(w.acc)
 	}
 	m.workers, m.rows, m.nextRow = nil, nil, nil
 }
@@ -226,7 +225,7 @@ func (m *merger) parallelFor(n, workers int, fn func(w *worker, i int) error) er
 		return nil
 	}
 	for len(m.workers) < workers {
-		m.workers = append(m.workers, &worker{acc: accpool.Get(m.precision)})
+		m.workers = append(m.workers, &worker{acc: GetAccumulator(m.precision)})
 	}
 	var next atomic.Int64
 	errs := make([]error, workers)

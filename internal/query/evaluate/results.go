@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -164,8 +163,8 @@ func (r *windowResults) slideWindows() error {
 // window. If it is the only series, the cores share its rows.
 func (r *windowResults) slideSeries(w *worker, series int, results []window.Result) error {
 	precision, s := r.merger.precision, &r.sliding[series]
-	back := accpool.Get(precision)
-	defer accpool.Put(back)
+	back := GetAccumulator(precision)
+	defer PutAccumulator(back)
 	if s.frontStackLen < len(s.queue) {
 		back.Merge(&s.backStackMerge)
 	}

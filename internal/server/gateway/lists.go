@@ -16,7 +16,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/parts"
 	"github.com/distributed-median-tracker/dmt/internal/server/promql"
 	"github.com/distributed-median-tracker/dmt/internal/server/promql/coverage"
@@ -33,7 +32,7 @@ func (s *session) collect(
 	ctx context.Context,
 	clusters []*participant,
 	req *dmtv1.ReadRequest,
-	awaits removalwait.Func,
+	awaits storage.AwaitFunc,
 	visit func(*stream, *dmtv1.Row),
 ) (*fanOut, error) {
 	f, err := s.readNeededNames(ctx, clusters, req, awaits)
@@ -45,10 +44,10 @@ func (s *session) collect(
 	return f, f.eachRow(math.MaxInt, visit)
 }
 
-// readNeededNames is read for a listing that may omit names; see package removalwait. Only this process can tell
+// readNeededNames is read for a listing that may omit names; see storage.AwaitFunc. Only this process can tell
 // which names it needs. So the members first omit all that they would wait for, and the read is repeated if one
 // of those is needed.
-func (s *session) readNeededNames(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest, awaits removalwait.Func) (*fanOut, error) {
+func (s *session) readNeededNames(ctx context.Context, clusters []*participant, req *dmtv1.ReadRequest, awaits storage.AwaitFunc) (*fanOut, error) {
 	if awaits == nil {
 		return s.read(ctx, clusters, req)
 	}
@@ -62,7 +61,7 @@ func (s *session) readNeededNames(ctx context.Context, clusters []*participant, 
 
 		var needed []string
 		for _, r := range f.omittedNames() {
-			if awaits(removalwait.Name{Name: r.GetText(), Units: r.GetUnits()}) {
+			if awaits(storage.NameInRemoval{Name: r.GetText(), Units: r.GetUnits()}) {
 				needed = append(needed, r.GetText())
 			}
 		}
@@ -157,7 +156,7 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 	return maps.Clone(names), nil
 }
 
-func (s *session) ExpiredNames(ctx context.Context, span window.Span, awaits removalwait.Func) (names []string, _ error) {
+func (s *session) ExpiredNames(ctx context.Context, span window.Span, awaits storage.AwaitFunc) (names []string, _ error) {
 	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Expired: true}
 	err := s.list(ctx, storage.Filter{Span: span, Awaits: awaits}, req, func(_ *stream, r *dmtv1.Row) {
 		if r.GetExpired() {

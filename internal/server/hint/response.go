@@ -11,9 +11,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
-	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -28,7 +26,7 @@ type Lister interface {
 // with a delete or quarantine in progress instead of waiting for them.
 func CatalogueOf(l Lister) Catalogue {
 	return func(ctx context.Context, open window.Selector, span window.Span) ([]string, bool, error) {
-		f := storage.Filter{Names: []string{open.Name()}, Span: span, Awaits: removalwait.Never}
+		f := storage.Filter{Names: []string{open.Name()}, Span: span, Awaits: storage.AwaitNone}
 		f.Labels = lists.Map(open.Conditions(), func(c window.Condition) storage.LabelCondition { return c })
 
 		names, err := l.Names(ctx, f)
@@ -60,7 +58,7 @@ func OfError(err error) *dmtv1.Hint {
 
 // ExtendError adds a hint to the window.ErrUnknownMetric of q. It returns other errors unchanged.
 func (c Catalogue) ExtendError(ctx context.Context, q window.Query, err error) error {
-	unknown, isUnknown := unknownmetric.As(err)
+	unknown, isUnknown := errors.AsType[storage.UnknownMetricError](err)
 	if !isUnknown || q.Quarantined {
 		return err
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -68,9 +68,9 @@ func (s Selector) MatchNames(base string) []string {
 	return slices.DeleteFunc([]string{base, base + "_bucket", base + "_count", base + "_sum"}, func(name string) bool { return !s.matchesName(name) })
 }
 
-// MayMatchRemoval is the removalwait.Func of a listing for s. It reports whether s matches a stored name, with or
+// MayMatchRemoval is the storage.AwaitFunc of a listing for s. It reports whether s matches a stored name, with or
 // without the suffix of one of its units.
-func (s Selector) MayMatchRemoval(n removalwait.Name) bool {
+func (s Selector) MayMatchRemoval(n storage.NameInRemoval) bool {
 	matchesWithUnit := func(unit string) bool {
 		withUnit := NameWithUnit(n.Name, unit)
 		return withUnit != "" && len(s.MatchNames(withUnit)) > 0

@@ -6,7 +6,6 @@ import (
 
 	"github.com/prometheus/otlptranslator"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -120,7 +119,7 @@ func (v *evaluation) isAmbiguousMatch(found []string) bool {
 // matchNamePattern returns the names that a selector without an exact name matches. It waits for a delete or
 // quarantine of one of them, unless the others already make the selector ambiguous.
 func (v *evaluation) matchNamePattern(s Selector) ([]string, error) {
-	list := func(awaits removalwait.Func) (found []string, _ error) {
+	list := func(awaits storage.AwaitFunc) (found []string, _ error) {
 		all, err := v.Source.Names(v.ctx, storage.Filter{Awaits: awaits})
 		for stored := range all {
 			found = append(found, s.MatchNames(stored)...)
@@ -129,7 +128,7 @@ func (v *evaluation) matchNamePattern(s Selector) ([]string, error) {
 	}
 
 	hasOmitted := false
-	found, err := list(func(n removalwait.Name) bool {
+	found, err := list(func(n storage.NameInRemoval) bool {
 		hasOmitted = hasOmitted || s.MayMatchRemoval(n)
 		return false
 	})
@@ -186,7 +185,7 @@ func (v *evaluation) listCandidates(name string) (map[string][]string, error) {
 	awaitsBase := v.Coverage != nil
 	hasOmittedBase := false
 
-	candidates.Awaits = func(n removalwait.Name) bool {
+	candidates.Awaits = func(n storage.NameInRemoval) bool {
 		isFormWithUnit := func(unit string) bool {
 			return slices.ContainsFunc(forms, func(form resolvedName) bool { return form.name == NameWithUnit(n.Name, unit) })
 		}

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/promql/coverage"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -110,7 +109,7 @@ func TestEval_Units(t *testing.T) {
 type sourceDuringDelete struct{ Source }
 
 func (sourceDuringDelete) Names(_ context.Context, f storage.Filter) (map[string][]string, error) {
-	if f.Awaits.Accepts(removalwait.Name{Name: "x"}) {
+	if f.Awaits.Accepts(storage.NameInRemoval{Name: "x"}) {
 		return map[string][]string{"x": nil}, nil
 	}
 	return map[string][]string{"x_count": nil}, nil

@@ -8,8 +8,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -70,7 +70,7 @@ func (e examiner) examineOrSkip(ctx context.Context, selector window.Selector) (
 	}
 
 	// A histogram that is scraped but has never been used is normal.
-	unknown, _ := unknownmetric.As(err)
+	unknown, _ := errors.AsType[storage.UnknownMetricError](err)
 	if !errors.Is(err, window.ErrUnknownMetric) || unknown.AllQuarantined {
 		x.warnings = append(x.warnings, fmt.Sprintf("%s was not examined: %v", x.name, err))
 	}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
-	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
@@ -82,7 +81,7 @@ func TestChanges_ContinuesOnlyAfterAnErrorOfOneName(t *testing.T) {
 		f(failingSource{}, []string{"a", "b", "c"}, "")
 		f(failingSource{stepsErr: tooLarge}, []string{"a", "c"}, "b was not examined")
 		f(failingSource{stepsErr: window.ErrUnknownMetric}, []string{"a", "c"}, "")
-		f(failingSource{stepsErr: unknownmetric.Error{AllQuarantined: true}}, []string{"a", "c"}, "b was not examined")
+		f(failingSource{stepsErr: storage.UnknownMetricError{AllQuarantined: true}}, []string{"a", "c"}, "b was not examined")
 		f(failingSource{seriesErr: tooLarge}, []string{"a", "b", "c"}, "the labels of b were not searched")
 		f(failingSource{isEmptied: true}, []string{"a", "c"}, "")
 

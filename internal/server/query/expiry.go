@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -29,7 +28,7 @@ func DescribeExport(ctx context.Context, db *storage.DB, q window.Query, grid fe
 
 // ExpiredNames returns the sorted names that may have lost values of a span to expiry. It reads local state
 // without contacting the leader.
-func (r *Reader) ExpiredNames(ctx context.Context, span window.Span, awaits removalwait.Func) ([]string, error) {
+func (r *Reader) ExpiredNames(ctx context.Context, span window.Span, awaits storage.AwaitFunc) ([]string, error) {
 	return runRead(ctx, r, func(ctx context.Context) ([]string, error) {
 		return r.raftNode.Store().ExpiredNames(ctx, storage.Filter{Span: span, Awaits: awaits})
 	})

@@ -9,7 +9,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -63,8 +62,8 @@ type Search struct {
 	Selector *window.Selector
 	Words    []string // in lower case; the metric with its labels contains each, ignoring case
 
-	Awaits removalwait.Func // as in storage.Filter; it is asked only for names that may match
-	Grid   federation.Grid  // as in storage.Filter
+	Awaits storage.AwaitFunc // as in storage.Filter; it is asked only for names that may match
+	Grid   federation.Grid   // as in storage.Filter
 }
 
 // SelectsWholeName reports whether the search selects the label sets of a name by that name alone, and so all of them.

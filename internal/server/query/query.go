@@ -17,7 +17,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
-	"github.com/distributed-median-tracker/dmt/internal/query/unknownmetric"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
@@ -167,7 +166,7 @@ func runStreamingQuery[P any](
 
 // quoteOutcomes adds the outcomes of the metric's points to an "unknown metric" error.
 func (r *Reader) quoteOutcomes(ctx context.Context, metric window.Metric, err error) error {
-	if unknown, ok := unknownmetric.As(err); ok {
+	if unknown, ok := errors.AsType[storage.UnknownMetricError](err); ok {
 		return unknown.WithNote(r.ExplainUnknown(ctx, metric.Name()))
 	}
 	return err

@@ -10,7 +10,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/explain"
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/internal/server/promql"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -101,7 +100,7 @@ type Source interface {
 	Metrics(context.Context, Freshness, *window.Selector) ([]MetricInfo, uint64, error)
 	SearchMetrics(ctx context.Context, s Search, limit int) ([]MetricInfo, map[string]int, error)
 	Nodes(context.Context, Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
-	ExpiredNames(context.Context, window.Span, removalwait.Func) ([]string, error)
+	ExpiredNames(context.Context, window.Span, storage.AwaitFunc) ([]string, error)
 	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }

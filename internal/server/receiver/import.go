@@ -22,7 +22,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/assembly"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
@@ -91,7 +90,7 @@ func (im *Importer) catchUp(ctx context.Context) (term uint64, _ error) {
 }
 
 // mayWrite reports whether the named token, if any, permits a series.
-func (im *Importer) mayWrite(token string, s pastdata.Series) bool {
+func (im *Importer) mayWrite(token string, s replay.SeriesID) bool {
 	if token == "" {
 		return true
 	}
@@ -136,7 +135,7 @@ func (im *Importer) importAtLeader(ctx context.Context, req *dmtv1.ImportRequest
 	defer release()
 	outcomes := decoded.Report.Outcomes()
 	points := slices.DeleteFunc(decoded.Points, func(p intake.Point) bool {
-		isDenied := !im.mayWrite(req.GetToken(), pastdata.Series{Metric: p.Metric, Node: p.Node})
+		isDenied := !im.mayWrite(req.GetToken(), replay.SeriesID{Metric: p.Metric, Node: p.Node})
 		if isDenied && !p.End && span.Contains(bucketStartOf(&validator, p)) {
 			decoded.Report.Reject(p, errOutOfScope)
 		}
@@ -205,7 +204,7 @@ func (im *Importer) decode(ctx context.Context, compressed []byte) (_ *remotewri
 }
 
 func (im *Importer) findSeams(ctx context.Context, series []*replay.Series, oldestStart int64, includesDeleted bool) error {
-	seams, err := im.past.SeamsOf(ctx, lists.Map(series, func(s *replay.Series) pastdata.Series { return s.Series }))
+	seams, err := im.past.SeamsOf(ctx, lists.Map(series, func(s *replay.Series) replay.SeriesID { return s.SeriesID }))
 	if err != nil {
 		return err
 	}

@@ -13,17 +13,16 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
-	"github.com/distributed-median-tracker/dmt/internal/base/epochname"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
+	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -121,7 +120,7 @@ func (im *Importer) checkName(name, token string) (window.Metric, *outcome.Reaso
 }
 
 // matchOtherSeries returns a test for the series that a request does not list, and that its token may write.
-func (im *Importer) matchOtherSeries(req *dmtv1.PlanImportRequest) (func(pastdata.Series) bool, error) {
+func (im *Importer) matchOtherSeries(req *dmtv1.PlanImportRequest) (func(replay.SeriesID) bool, error) {
 	const hashBytes = 8
 	if len(req.GetSeriesHashes())%hashBytes != 0 {
 		return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, "series_hashes", ""), "each hash has %d bytes", hashBytes)
@@ -133,21 +132,21 @@ func (im *Importer) matchOtherSeries(req *dmtv1.PlanImportRequest) (func(pastdat
 	}
 	slices.Sort(hashes)
 
-	return func(s pastdata.Series) bool {
+	return func(s replay.SeriesID) bool {
 		_, isListed := slices.BinarySearch(hashes, api.HashSeries(s.Metric, s.Node))
 		return !isListed && im.mayWrite(req.GetToken(), s)
 	}, nil
 }
 
 // findOtherSeries looks for stored series that are no partners, and yet may have the values of the source.
-func (im *Importer) findOtherSeries(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(pastdata.Series) bool, res *dmtv1.PlanImportResponse) error {
+func (im *Importer) findOtherSeries(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(replay.SeriesID) bool, res *dmtv1.PlanImportResponse) error {
 	slices.Sort(req.LabelHashes)
 	sourceHas := func(label, value string) bool {
 		_, ok := slices.BinarySearch(req.LabelHashes, api.HashSeries(window.Metric(label), value))
 		return ok
 	}
 
-	return im.past.EachPastSeries(ctx, name, window.Span{From: req.GetFrom(), To: req.GetTo()}, nil, func(s pastdata.Series, first int64) {
+	return im.past.EachPastSeries(ctx, name, window.Span{From: req.GetFrom(), To: req.GetTo()}, nil, func(s replay.SeriesID, first int64) {
 		if !isOther(s) {
 			return
 		}
@@ -179,8 +178,8 @@ func (im *Importer) findOtherSeries(ctx context.Context, req *dmtv1.PlanImportRe
 
 // listRuns returns the stored runs of the requested series and of their partners. A partner agrees with a
 // series in all labels that both have, and its node is that of the series or the value of one of its labels.
-func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(pastdata.Series) bool) (list []*dmtv1.StoredRun, _ error) {
-	var stored []pastdata.Series
+func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, name string, isOther func(replay.SeriesID) bool) (list []*dmtv1.StoredRun, _ error) {
+	var stored []replay.SeriesID
 	var users [][]int // of each stored series, as indexes into the request
 	labels := make([][]window.Label, len(req.GetSeries()))
 	indexesByNode := make(map[string][]int)
@@ -189,7 +188,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 		if err != nil || metric.Name() != name {
 			return nil, api.FieldError(connect.CodeInvalidArgument, api.Detail(api.ReasonRange, "series", ""), "%.200q is no metric of the name", s.GetMetric())
 		}
-		if own := (pastdata.Series{Metric: metric, Node: s.GetNode()}); im.mayWrite(req.GetToken(), own) {
+		if own := (replay.SeriesID{Metric: metric, Node: s.GetNode()}); im.mayWrite(req.GetToken(), own) {
 			stored, users = append(stored, own), append(users, []int{i})
 		}
 
@@ -203,7 +202,7 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 	since := window.Span{From: req.GetFrom() - int64(storage.MarkMemory/time.Second), To: window.MaxTime}
 	firstPartner := len(stored)
 	onNode := func(node string) bool { return indexesByNode[node] != nil }
-	err := im.past.EachPastSeries(ctx, name, since, onNode, func(s pastdata.Series, _ int64) {
+	err := im.past.EachPastSeries(ctx, name, since, onNode, func(s replay.SeriesID, _ int64) {
 		if !isOther(s) {
 			return
 		}
@@ -250,9 +249,9 @@ func (im *Importer) listRuns(ctx context.Context, req *dmtv1.PlanImportRequest, 
 // awaitSilentStreams sets MayContinue for the last run of each series, if a stream fell silent at its end. The next
 // point of that stream would bring all values since. Its key may differ from those of the source, and a checkpoint
 // does not name its series, so only the time connects the two.
-func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, runsBySeries [][]pastdata.Run) error {
+func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, runsBySeries [][]replay.Run) error {
 	now := im.receiver.Node.Now()
-	var lastRuns []*pastdata.Run
+	var lastRuns []*replay.Run
 	var ends, silences spanset.Set
 	for _, runs := range runsBySeries {
 		if n := len(runs); n > 0 && runs[n-1].To <= storage.AliveFrom(now.Unix()) {
@@ -305,7 +304,7 @@ func (im *Importer) awaitSilentStreams(ctx context.Context, name, epoch string, 
 func (im *Importer) forgottenUntil(epoch string) int64 {
 	// A restore has lost the streams that began after its backup. A salvage brings their values, unless their
 	// checkpoints would have expired by now.
-	if epoch >= epochname.Prefix(time.UnixMilli(im.past.MarksKnownFrom())) {
+	if raftfsm.EpochBeganSince(epoch, time.UnixMilli(im.past.MarksKnownFrom())) {
 		return storage.AliveFrom(im.receiver.Node.Now().Unix())
 	}
 
@@ -327,7 +326,7 @@ func labelsDiffer(a, b []window.Label) bool {
 }
 
 // appendRuns appends the runs of a stored series, extended by the time that its sender may still deliver.
-func appendRuns(list []*dmtv1.StoredRun, series uint32, partner uint64, runs []pastdata.Run, now time.Time) []*dmtv1.StoredRun {
+func appendRuns(list []*dmtv1.StoredRun, series uint32, partner uint64, runs []replay.Run, now time.Time) []*dmtv1.StoredRun {
 	var previousTo int64
 	for i, r := range runs {
 		run := &dmtv1.StoredRun{

@@ -24,7 +24,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/validate"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/otlp"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
@@ -395,7 +394,7 @@ func TestAwaitSilentStreams_LeavesTimeForASalvageAfterARestore(t *testing.T) {
 		end := time.Now().Add(-5 * time.Hour).Unix()
 
 		for epoch, want := range map[string]bool{"": false, "19991220T100000Z-1a": false, "19991231T100000Z-1a": true} {
-			runs := [][]pastdata.Run{{{Span: window.Span{From: end - 3600, To: end}}}}
+			runs := [][]replay.Run{{{Span: window.Span{From: end - 3600, To: end}}}}
 			if err := im.awaitSilentStreams(t.Context(), "x", epoch, runs); err != nil || runs[0][0].MayContinue != want {
 				t.Errorf("in the epoch %q, MayContinue = %v with the error %v, want %v", epoch, runs[0][0].MayContinue, err, want)
 			}
@@ -427,7 +426,7 @@ func TestAwaitSilentStreams_WaitsForOTLPOfAnyName(t *testing.T) {
 		f.must(err)
 		f.must(f.receiver.commitPoints(f.t.Context(), "", points, nil, report))
 
-		runs := [][]pastdata.Run{{{Span: window.Span{To: f.began}}}, {{Span: window.Span{To: f.began + 3600}}}}
+		runs := [][]replay.Run{{{Span: window.Span{To: f.began}}}, {{Span: window.Span{To: f.began + 3600}}}}
 		f.must(f.awaitSilentStreams(f.t.Context(), "other", "", runs))
 		if !runs[0][0].MayContinue || runs[1][0].MayContinue {
 			f.t.Errorf("MayContinue = %v at the stream's last point and %v later, want true and false", runs[0][0].MayContinue, runs[1][0].MayContinue)

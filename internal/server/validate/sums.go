@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/query/accpool"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -94,7 +94,7 @@ func (s *workerSketchMerger) accumulatorForEntry(entry int) *sketch.Accumulator 
 	}
 	acc := &s.sketchAccumulators[s.mergedIndexByEntry[entry]]
 	if *acc == nil {
-		*acc = accpool.Get(s.precision)
+		*acc = evaluate.GetAccumulator(s.precision)
 	}
 	return *acc
 }
@@ -114,7 +114,7 @@ func (s *workerSketchMerger) mergeIntoBatch() {
 			sum.sketchAccumulator = acc
 		default:
 			sum.sketchAccumulator.Merge(acc.Sketch())
-			accpool.Put(acc)
+			evaluate.PutAccumulator(acc)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func (s *batchSketchMerger) encodeMergedSketches(entries []*dmtv1.Entry, deltas 
 			b, _ := sum.sketchAccumulator.AppendBinary(nil) // encoding a sketch never fails
 			list = append(list, storage.Sum{Metric: first.Metric, Start: first.Start, Deltas: n, Sketch: b})
 		}
-		accpool.Put(sum.sketchAccumulator)
+		evaluate.PutAccumulator(sum.sketchAccumulator)
 	}
 	return list
 }

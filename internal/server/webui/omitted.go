@@ -4,15 +4,15 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/removalwait"
+	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // omittedNames holds the metric names that the first page leaves out, because a delete, quarantine or release
 // of them is in progress. Such a command can take minutes, and the page must show the alarms meanwhile.
 type omittedNames []string
 
-// collect is a removalwait.Func with which a listing does not wait for such a name, but adds it to o.
-func (o *omittedNames) collect(n removalwait.Name) bool {
+// collect is a storage.AwaitFunc with which a listing does not wait for such a name, but adds it to o.
+func (o *omittedNames) collect(n storage.NameInRemoval) bool {
 	if !o.has(n.Name) {
 		*o = append(*o, n.Name)
 	}

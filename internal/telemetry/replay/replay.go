@@ -14,7 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
-	"github.com/distributed-median-tracker/dmt/internal/telemetry/pastdata"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -61,10 +60,10 @@ type Event struct {
 
 // Series holds the events of one metric on one node, in time order.
 type Series struct {
-	pastdata.Series
+	SeriesID
 
 	// The caller sets these before Slice.Replay.
-	Seam     pastdata.Seam
+	Seam     Seam
 	KeptFrom int64 // retention cutoff
 	// IsExamined is set if the request lists the series. It is then filled wherever it is neither stored nor Taken.
 	// Otherwise its runs were not compared with the source, so it is filled only before its first data.
@@ -102,15 +101,15 @@ type Slice struct {
 // NewSlice groups points by series, and retains them. The span must consist of whole base buckets.
 func NewSlice(points []intake.Point, span window.Span, base window.Width) *Slice {
 	s := &Slice{span: span, base: base}
-	byKey := make(map[pastdata.Series]*Series)
+	byKey := make(map[SeriesID]*Series)
 	var series *Series
 	for i := range points {
-		key := pastdata.Series{Metric: points[i].Metric, Node: points[i].Node}
-		if series == nil || series.Series != key {
+		key := SeriesID{Metric: points[i].Metric, Node: points[i].Node}
+		if series == nil || series.SeriesID != key {
 			series = byKey[key]
 		}
 		if series == nil {
-			series = &Series{Series: key, Seam: pastdata.Seam{At: window.MaxTime}}
+			series = &Series{SeriesID: key, Seam: Seam{At: window.MaxTime}}
 			byKey[key] = series
 			s.Series = append(s.Series, series)
 		}

@@ -119,7 +119,7 @@ func TestImports_TelemetryHasOnlyTheseUsers(t *testing.T) {
 		// They store checkpoints and bucket edges.
 		"raftfsm":                  "stream",
 		"raftfsm/internal/salvage": "pending stream",
-		"storage":                  "intake layout pastdata stream",
+		"storage":                  "intake layout replay stream",
 		"storage/internal/archive": "layout",
 		"storage/internal/marks":   "layout stream",
 	}

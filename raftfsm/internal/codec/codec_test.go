@@ -14,7 +14,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -43,8 +42,8 @@ func sampleBatches() []storage.Batch {
 	}
 }
 
-func sampleStep() *removalstep.Step {
-	return &removalstep.Step{Command: 9, Metrics: []uint32{3, 4, 300}, Remaining: 2, StoredFrom: -60}
+func sampleStep() *storage.RemovalStep {
+	return &storage.RemovalStep{Command: 9, Metrics: []uint32{3, 4, 300}, Remaining: 2, StoredFrom: -60}
 }
 
 func encodeAll(t testing.TB, clockMs int64, batches []storage.Batch) []byte {

@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -106,7 +105,7 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 		e.Kind, e.Quarantine = storage.KindQuarantine, r.readQuarantine()
 		e.InSteps = kind == KindQuarantineInSteps
 	case KindRemovalStep:
-		e.Kind, e.RemovalStep = storage.KindRemovalStep, removalstep.Read(&r.Reader)
+		e.Kind, e.RemovalStep = storage.KindRemovalStep, storage.ReadRemovalStep(&r.Reader)
 	case KindPending:
 		e.Kind, e.WriterTerm = storage.KindPending, r.Uvarint("term")
 		var err error

@@ -12,7 +12,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/removalstep"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -151,7 +150,7 @@ import (
 // kind 19, DeleteInSteps, and kind 20, QuarantineInSteps: the bodies of kinds 7 and 8, and then, if the
 // command has one, its ID in 8 big-endian bytes. Entries of kind 21 then apply the command to its metrics.
 //
-// kind 21, RemovalStep: see removalstep.Step.Append.
+// kind 21, RemovalStep: see storage.RemovalStep.Append.
 //
 // kind 22, Pending: the writer's term, a uvarint, and then see storage.PendingRecord.Append.
 //
@@ -362,7 +361,7 @@ func KindOfRemoval(e *storage.Entry) byte {
 }
 
 // EncodeRemovalStep returns an entry that continues a delete, quarantine or release.
-func EncodeRemovalStep(clockMs int64, step *removalstep.Step) []byte {
+func EncodeRemovalStep(clockMs int64, step *storage.RemovalStep) []byte {
 	return appendChecksum(step.Append(appendHeader(nil, KindRemovalStep, clockMs)))
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/epochname"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -209,9 +208,12 @@ func appendConfiguration(group string, r *Recovery, member Identity, commands ..
 // newEpoch returns the name of a new epoch. The name sorts after the previous epoch's name, even if
 // the wall clock is wrong.
 func newEpoch(previous string) string {
-	next := epochname.Prefix(time.Now()) + "-" + roster.RandomHex(4)
+	next := EpochPrefix(time.Now()) + "-" + roster.RandomHex(4)
 	if next <= previous {
 		return previous + "-" + roster.RandomHex(4)
 	}
 	return next
 }
+
+// EpochPrefix returns the start of the name of an epoch that begins at t. The names of later epochs sort after it.
+func EpochPrefix(t time.Time) string { return t.UTC().Format("20060102T150405Z") }

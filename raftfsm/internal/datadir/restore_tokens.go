@@ -11,7 +11,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/epochname"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
@@ -122,7 +121,7 @@ func chooseTokens(backup tokenState, clusterID string, replaced *memberTokens) (
 
 	// A cluster without tokens is open. Only a member that has not been restored since the backup shows
 	// that the operator wanted that.
-	isDescendant := member.index >= backup.index && replaced.epoch < epochname.Prefix(time.UnixMilli(backup.clockMs))
+	isDescendant := member.index >= backup.index && replaced.epoch < EpochPrefix(time.UnixMilli(backup.clockMs))
 	switch {
 	case len(tokens) > 0 || isDescendant:
 		return tokens, true

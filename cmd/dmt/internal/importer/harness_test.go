@@ -171,7 +171,7 @@ func (c *countingCluster) Import(ctx context.Context, r *dmtv1.ImportRequest) (*
 	err = s.Replay(ctx, time.Now(), decoded.Report.Outcomes())
 	res := new(dmtv1.ImportResponse)
 	for _, series := range s.Series {
-		key := fmt.Sprint(series.Series)
+		key := fmt.Sprint(series.SeriesID)
 		if from, ok := c.filledTo[key]; ok && from < r.To {
 			return nil, fmt.Errorf("%s is sent up to %d, but is stored from %d", key, r.To, from)
 		}

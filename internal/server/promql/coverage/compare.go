@@ -10,7 +10,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/query/arrival"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -262,7 +261,7 @@ func (s *surveyor) findOwn(p *pair, series storedSeries, likely spanset.Set) {
 		return
 	}
 
-	older := series.live[:max(0, len(series.live)-arrival.ExactLiveSpans)]
+	older := series.live[:max(0, len(series.live)-storage.ExactLiveSpans)]
 	if unproven := spanset.Intersect(own, older); len(unproven) > 0 {
 		s.unproven = append(s.unproven, storedSeries{series.labels, unproven})
 	}

@@ -1,13 +1,14 @@
-// Package pastdata describes the stored times of a series, which storage reports and "dmt import" must leave alone.
-package pastdata
+package replay
 
 import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Series is one metric on one node.
-type Series struct {
+// These types describe the stored times of a series, which storage reports and an import must leave alone.
+
+// SeriesID identifies one metric on one node.
+type SeriesID struct {
 	Metric window.Metric
 	Node   string
 }
