@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/demo"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slocmd"
 )
 
 // Cobra keeps its template functions in a global map without a lock, and tests build command trees in parallel.
@@ -32,7 +33,7 @@ var subcommands = []subcommand{
 	{"diff", "Query", cli.ReadOnly, newDiffCmd},
 	{"explain", "Query", cli.ReadOnly, newExplainCmd},
 	{"outliers", "Query", cli.ReadOnly, newOutliersCmd},
-	{"slo", "Query", cli.ReadOnly, newSLOCmd},
+	{"slo", "Query", cli.ReadOnly, slocmd.New},
 	{"metrics", "Query", cli.ReadOnly, newMetricsCmd},
 	{"nodes", "Query", cli.ReadOnly, newNodesCmd},
 	{"senders", "Query", cli.ReadOnly, newSendersCmd},

@@ -1,4 +1,5 @@
-package main
+// Package slocmd implements "dmt slo": its flags, the verdict, the error budget and their output.
+package slocmd
 
 import (
 	"context"
@@ -26,7 +27,8 @@ type sloArgs struct {
 	hasBudgetColumns bool
 }
 
-func newSLOCmd(s cli.Streams) *cobra.Command {
+// New returns the command "dmt slo".
+func New(s cli.Streams) *cobra.Command {
 	a := &sloArgs{}
 	cmd := &cobra.Command{
 		Use:   "slo METRIC",
