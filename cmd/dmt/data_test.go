@@ -182,3 +182,11 @@ func relativeError(got, want float64) float64 {
 	}
 	return math.Abs(got-want) / math.Abs(want)
 }
+
+func numberOf(v float64) sketch.Number {
+	n, err := sketch.Float(v)
+	if err != nil {
+		panic(err)
+	}
+	return n
+}

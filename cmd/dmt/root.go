@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/agent"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/comparecmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/demo"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slocmd"
 )
@@ -30,8 +31,8 @@ var subcommands = []subcommand{
 	{"histogram", "Query", cli.ReadOnly, newHistogramCmd},
 	{"heatmap", "Query", cli.ReadOnly, newHeatmapCmd},
 	{"changes", "Query", cli.ReadOnly, newChangesCmd},
-	{"diff", "Query", cli.ReadOnly, newDiffCmd},
-	{"explain", "Query", cli.ReadOnly, newExplainCmd},
+	{"diff", "Query", cli.ReadOnly, comparecmd.NewDiff},
+	{"explain", "Query", cli.ReadOnly, comparecmd.NewExplain},
 	{"outliers", "Query", cli.ReadOnly, newOutliersCmd},
 	{"slo", "Query", cli.ReadOnly, slocmd.New},
 	{"metrics", "Query", cli.ReadOnly, newMetricsCmd},

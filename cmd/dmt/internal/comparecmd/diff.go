@@ -1,4 +1,5 @@
-package main
+// Package comparecmd implements the commands that compare two windows: "dmt diff" and "dmt explain".
+package comparecmd
 
 import (
 	"cmp"
@@ -32,7 +33,8 @@ type diffArgs struct {
 	quantiles querycmd.Quantiles
 }
 
-func newDiffCmd(s cli.Streams) *cobra.Command {
+// NewDiff returns the command "dmt diff".
+func NewDiff(s cli.Streams) *cobra.Command {
 	a := &diffArgs{}
 	cmd := &cobra.Command{
 		Use:   "diff METRIC [BASE-METRIC]",

@@ -1,4 +1,4 @@
-package main
+package comparecmd
 
 import (
 	"fmt"
@@ -14,14 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
-
-func numberOf(v float64) sketch.Number {
-	n, err := sketch.Float(v)
-	if err != nil {
-		panic(err)
-	}
-	return n
-}
 
 func exactEstimate(n sketch.Number) sketch.Estimate {
 	return sketch.Estimate{Value: n, Lower: n, Upper: n, Exact: true}
@@ -156,4 +148,19 @@ func parseExact(t fataler, text string) *big.Rat {
 		t.Fatalf("%v", err)
 	}
 	return new(big.Rat).SetFloat64(v)
+}
+
+func numberOf(v float64) sketch.Number {
+	n, err := sketch.Float(v)
+	if err != nil {
+		panic(err)
+	}
+	return n
+}
+
+func rational(n sketch.Number) *big.Rat {
+	if i, ok := n.Int64(); ok {
+		return new(big.Rat).SetInt64(i)
+	}
+	return new(big.Rat).SetFloat64(n.Float64())
 }

@@ -1,4 +1,4 @@
-package main
+package comparecmd
 
 import (
 	"context"
@@ -33,7 +33,8 @@ type explainArgs struct {
 	readFlags, voteFlags []string
 }
 
-func newExplainCmd(s cli.Streams) *cobra.Command {
+// NewExplain returns the command "dmt explain".
+func NewExplain(s cli.Streams) *cobra.Command {
 	a := &explainArgs{quantile: 0.5}
 	cmd := &cobra.Command{
 		Use:   "explain METRIC [BASE-METRIC]",

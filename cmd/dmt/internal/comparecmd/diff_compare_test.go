@@ -1,4 +1,4 @@
-package main
+package comparecmd
 
 import (
 	"fmt"
@@ -161,7 +161,9 @@ func orderOfRoutes(t *testing.T, random *rand.Rand, sigma float64, edges []float
 		add(&d.current.result, c.current)
 	}
 
-	check(t, d.compare())
+	if err := d.compare(); err != nil {
+		t.Fatal(err)
+	}
 	for _, g := range d.groups {
 		routes = append(routes, g.labels[0].Value)
 	}

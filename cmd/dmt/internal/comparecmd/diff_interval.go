@@ -1,4 +1,4 @@
-package main
+package comparecmd
 
 import (
 	"encoding/json"
