@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -192,15 +192,7 @@ func (a *retentionArgs) show(s cli.Streams, tiers []client.KeptTier) error {
 
 func keptTierToProto(k client.KeptTier) *dmtv1.KeptTier {
 	return &dmtv1.KeptTier{
-		Width: k.Width, KeepNode: k.KeepNode, KeepFleet: k.KeepFleet, NodeFrom: timeToProtoOrNil(k.NodeFrom), FleetFrom: timeToProtoOrNil(k.FleetFrom),
-		WasKeepNode: k.Was.KeepNode, WasKeepFleet: k.Was.KeepFleet, WasNodeFrom: timeToProtoOrNil(k.WasNodeFrom), WasFleetFrom: timeToProtoOrNil(k.WasFleetFrom),
+		Width: k.Width, KeepNode: k.KeepNode, KeepFleet: k.KeepFleet, NodeFrom: api.TimeToProtoOrNil(k.NodeFrom), FleetFrom: api.TimeToProtoOrNil(k.FleetFrom),
+		WasKeepNode: k.Was.KeepNode, WasKeepFleet: k.Was.KeepFleet, WasNodeFrom: api.TimeToProtoOrNil(k.WasNodeFrom), WasFleetFrom: api.TimeToProtoOrNil(k.WasFleetFrom),
 	}
-}
-
-// timeToProtoOrNil converts t to a protobuf timestamp, or to nil if t is zero.
-func timeToProtoOrNil(t time.Time) *timestamppb.Timestamp {
-	if t.IsZero() {
-		return nil
-	}
-	return timestamppb.New(t)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/comparecmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/demo"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slocmd"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/tokencmd"
 )
 
 // Cobra keeps its template functions in a global map without a lock, and tests build command trees in parallel.
@@ -56,7 +57,7 @@ var subcommands = []subcommand{
 	{"join", "Operate", cli.Changes, newJoinCmd},
 	{"remove", "Operate", cli.Changes, newRemoveCmd},
 	{"transfer", "Operate", cli.Changes, newTransferCmd},
-	{"token", "Operate", cli.Changes, newTokenCmd},
+	{"token", "Operate", cli.Changes, tokencmd.New},
 	{"backup", "Operate", cli.Changes, newBackupCmd},
 	{"restore", "Operate", cli.Changes, newRestoreCmd},
 	{"compact", "Operate", cli.Changes, newCompactCmd},

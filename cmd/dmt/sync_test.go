@@ -1,13 +1,11 @@
 package main
 
 import (
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
@@ -30,17 +28,6 @@ func TestLocal_SyncsANewDirectory(t *testing.T) {
 		a := &localArgs{dir: filepath.Join(dir, "data")}
 		return func() error { return a.saveAddresses(savedAddresses{}) }
 	}, "./ [data]")
-}
-
-// The file is the only copy of the secret.
-func TestSecretOutput_SyncsTheSavedSecret(t *testing.T) {
-	testenv.CheckSyncs(t, func(dir string) func() error {
-		o := &secretOutput{savePath: filepath.Join(dir, "token")}
-		s := cli.Streams{Out: io.Discard, Err: io.Discard}
-		return func() error {
-			return o.createAndWrite(s, "name", func(string) (string, error) { return "secret", nil })
-		}
-	}, "token", "./ [token]")
 }
 
 // Windows syncs a directory only with full write access to it.

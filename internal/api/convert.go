@@ -2,6 +2,7 @@ package api
 
 import (
 	"errors"
+	"time"
 
 	"google.golang.org/protobuf/types/known/structpb"
 	"google.golang.org/protobuf/types/known/timestamppb"
@@ -77,4 +78,12 @@ func prefixField(prefix string, err error) error {
 		return window.InField(err, prefix+in.Field)
 	}
 	return err
+}
+
+// TimeToProtoOrNil converts t to a protobuf timestamp, or to nil if t is zero.
+func TimeToProtoOrNil(t time.Time) *timestamppb.Timestamp {
+	if t.IsZero() {
+		return nil
+	}
+	return timestamppb.New(t)
 }

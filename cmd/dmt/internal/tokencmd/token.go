@@ -1,4 +1,5 @@
-package main
+// Package tokencmd implements "dmt token" and its subcommands.
+package tokencmd
 
 import (
 	"context"
@@ -11,12 +12,14 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func newTokenCmd(s cli.Streams) *cobra.Command {
+// New returns the command "dmt token".
+func New(s cli.Streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "token",
 		Short: "Manage access tokens",
@@ -210,7 +213,7 @@ func runTokenList(ctx context.Context, s cli.Streams, a *tokenListArgs) error {
 			t.Add(k.Name, k.Role, formatPatterns(k.Metrics), formatPatterns(k.Nodes), a.End(k.Created), a.End(k.Expires), a.End(k.OldSecretExpires))
 			messages = append(messages, &dmtv1.Token{
 				Name: k.Name, Role: k.Role, Metrics: k.Metrics, Nodes: k.Nodes,
-				Created: timeToProtoOrNil(k.Created), Expires: timeToProtoOrNil(k.Expires), OldSecretExpires: timeToProtoOrNil(k.OldSecretExpires),
+				Created: api.TimeToProtoOrNil(k.Created), Expires: api.TimeToProtoOrNil(k.Expires), OldSecretExpires: api.TimeToProtoOrNil(k.OldSecretExpires),
 			})
 		}
 		return a.WriteList(s.Out, t, "tokens", messages)
