@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/comparecmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/demo"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/removalcmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slocmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/tokencmd"
 )
@@ -63,9 +64,9 @@ var subcommands = []subcommand{
 	{"compact", "Operate", cli.Changes, newCompactCmd},
 
 	{"inspect", "Repair", cli.ReadOnly, newInspectCmd},
-	{"quarantine", "Repair", cli.ChangesNamed, newQuarantineCmd},
-	{"release", "Repair", cli.Changes, newReleaseCmd},
-	{"delete", "Repair", cli.Changes, newDeleteCmd},
+	{"quarantine", "Repair", cli.ChangesNamed, removalcmd.NewQuarantine},
+	{"release", "Repair", cli.Changes, removalcmd.NewRelease},
+	{"delete", "Repair", cli.Changes, removalcmd.NewDelete},
 	{"verify", "Repair", cli.Changes, newVerifyCmd},
 	{"recover", "Repair", cli.Changes, newRecoverCmd},
 	{"salvage", "Repair", cli.Changes, newSalvageCmd},

@@ -1,4 +1,6 @@
-package main
+// Package removalcmd implements the commands that remove or hide values, with their previews: "dmt delete",
+// "dmt quarantine" and "dmt release".
+package removalcmd
 
 import (
 	"context"
@@ -24,7 +26,8 @@ type deleteArgs struct {
 	confirmFlags
 }
 
-func newDeleteCmd(s cli.Streams) *cobra.Command {
+// NewDelete returns the command "dmt delete".
+func NewDelete(s cli.Streams) *cobra.Command {
 	a := &deleteArgs{}
 	cmd := &cobra.Command{
 		Use:   "delete METRIC|SELECTOR",
@@ -129,7 +132,7 @@ func runRemoval(ctx context.Context, s cli.Streams, c *client.Client, timeout ti
 			// WriteStatus follows the request to another member.
 			if status, err := c.WriteStatus(pollCtx); err == nil && status.PendingRemovals != backlog {
 				backlog = status.PendingRemovals
-				op.Report("waiting", describeRemovalBacklog(backlog))
+				op.Report("waiting", DescribeBacklog(backlog))
 			}
 		})()
 		defer cancel()
@@ -156,7 +159,8 @@ func explainAbandonedRemoval(err error) error {
 	return err
 }
 
-func describeRemovalBacklog(labelSets uint64) string {
+// DescribeBacklog describes the work that unfinished commands have left.
+func DescribeBacklog(labelSets uint64) string {
 	return cli.WithThousands(labelSets) + " label sets are left to a delete, quarantine or release"
 }
 

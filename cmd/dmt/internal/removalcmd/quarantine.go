@@ -1,4 +1,4 @@
-package main
+package removalcmd
 
 import (
 	"cmp"
@@ -28,7 +28,8 @@ type quarantineArgs struct {
 	confirmFlags
 }
 
-func newQuarantineCmd(s cli.Streams) *cobra.Command {
+// NewQuarantine returns the command "dmt quarantine".
+func NewQuarantine(s cli.Streams) *cobra.Command {
 	a := &quarantineArgs{}
 	cmd := &cobra.Command{
 		Use:   "quarantine [METRIC]",

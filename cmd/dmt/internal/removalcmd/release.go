@@ -1,4 +1,4 @@
-package main
+package removalcmd
 
 import (
 	"github.com/spf13/cobra"
@@ -6,7 +6,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-func newReleaseCmd(s cli.Streams) *cobra.Command {
+// NewRelease returns the command "dmt release".
+func NewRelease(s cli.Streams) *cobra.Command {
 	a := &quarantineArgs{}
 	a.request.Release = true
 	cmd := &cobra.Command{
