@@ -108,7 +108,7 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 			err = exportTo(op, s.Out, q.Metric, parts)
 		} else {
 			file := fileops.Output{Path: a.savePath, Kind: "an export", IsKind: datafile.IsExport}
-			err = writeOutput(file, func(f *os.File) error { return exportTo(op, f, q.Metric, parts) })
+			err = cli.WriteFile(file, func(f *os.File) error { return exportTo(op, f, q.Metric, parts) })
 		}
 		if err == nil || errors.Is(err, client.ErrNoData) {
 			a.output.NotePeriod(s.Err, a.period, covered)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"strconv"
 
 	"github.com/spf13/cobra"
 
@@ -75,7 +74,7 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 		if err != nil {
 			return err
 		}
-		if err := a.Write(s.Out, metricsTable(&a.Output, res.GetMetrics()), res); err != nil {
+		if err := a.Write(s.Out, cli.MetricsTable(&a.Output, res.GetMetrics()), res); err != nil {
 			return err
 		}
 		if len(res.GetMetrics()) == 0 {
@@ -86,18 +85,4 @@ func runMetrics(ctx context.Context, s cli.Streams, a *metricsArgs) error {
 		}
 		return nil
 	})
-}
-
-// metricsTable returns a table with one row per metric.
-func metricsTable(o *cli.Output, infos []*dmtv1.MetricInfo) cli.Table {
-	t := cli.Table{Header: []string{"metric", "count", "nodes", "buckets", "first", "last"}}
-	for _, m := range infos {
-		metric := window.Metric(m.GetMetric())
-		if o.Format == "table" { // CSV and JSON keep the prefix of resource labels
-			metric = metric.Short()
-		}
-		t.Add(string(metric), strconv.FormatUint(m.GetCount(), 10), o.NodeCount(int(m.GetNodes()), m.GetNodesUpperBound()),
-			o.NodeCount(int(m.GetBuckets()), m.GetNodesUpperBound()), o.Time(m.GetFirst().GetSeconds()), o.Time(m.GetLast().GetSeconds()))
-	}
-	return t
 }

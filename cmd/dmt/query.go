@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"iter"
 	"time"
 
@@ -15,7 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
@@ -218,34 +216,10 @@ func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Qu
 	})
 }
 
-// openBackup opens a backup, or the state file of a stopped member, read-only.
-func openBackup(path string) (*storage.DB, storage.Cluster, error) {
-	db, err := storage.OpenReadOnly(path)
-	if err != nil {
-		return nil, storage.Cluster{}, cli.DirError(err)
-	}
-	cluster, ok := db.Cluster()
-	if !ok {
-		return nil, cluster, errors.Join(cli.Failuref("%s contains no cluster data", path), db.Close())
-	}
-	return db, cluster, nil
-}
-
-// backupError adds a suggested next step to an error from querying a backup.
-func backupError(path string, err error) error {
-	switch {
-	case errors.Is(err, window.ErrUnknownMetric):
-		return cli.NoDataError(fmt.Sprintf("%v; \"dmt inspect %s\" lists the metrics", err, shell.Quote(path)))
-	case errors.Is(err, storage.ErrReadOnly):
-		return cli.Failuref("%s was copied from a member during a delete; run that member until the delete completes, or restore the file", path)
-	}
-	return err
-}
-
 // queryFile runs the query against the backup given by --file.
 func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	cli.AnnounceConversion(s, a.backupFile)
-	db, cluster, err := openBackup(a.backupFile)
+	db, cluster, err := cli.OpenBackup(a.backupFile)
 	if err != nil {
 		return err
 	}
@@ -278,14 +252,14 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	source := func(q window.Query) iter.Seq2[window.Answer, error] { return onePart(queryBackup(ctx, db, q, now)) }
 	err = a.queryAndShow(s, q, source)
 	if q.Quarantined {
-		return backupError(a.backupFile, err)
+		return cli.BackupError(a.backupFile, err)
 	}
 
 	hinted, ok := errors.AsType[cli.HintedError](cli.WithHints(ctx, []string{a.request.Metric}, err, hint.CatalogueOf(db).ForUnknown))
 	if !ok {
-		return backupError(a.backupFile, err)
+		return cli.BackupError(a.backupFile, err)
 	}
-	hinted.Err = backupError(a.backupFile, err)
+	hinted.Err = cli.BackupError(a.backupFile, err)
 	return hinted
 }
 

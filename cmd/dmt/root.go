@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/bench"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/comparecmd"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datacmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/demo"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/removalcmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slocmd"
@@ -59,17 +60,17 @@ var subcommands = []subcommand{
 	{"remove", "Operate", cli.Changes, newRemoveCmd},
 	{"transfer", "Operate", cli.Changes, newTransferCmd},
 	{"token", "Operate", cli.Changes, tokencmd.New},
-	{"backup", "Operate", cli.Changes, newBackupCmd},
-	{"restore", "Operate", cli.Changes, newRestoreCmd},
-	{"compact", "Operate", cli.Changes, newCompactCmd},
+	{"backup", "Operate", cli.Changes, datacmd.NewBackup},
+	{"restore", "Operate", cli.Changes, datacmd.NewRestore},
+	{"compact", "Operate", cli.Changes, datacmd.NewCompact},
 
-	{"inspect", "Repair", cli.ReadOnly, newInspectCmd},
+	{"inspect", "Repair", cli.ReadOnly, datacmd.NewInspect},
 	{"quarantine", "Repair", cli.ChangesNamed, removalcmd.NewQuarantine},
 	{"release", "Repair", cli.Changes, removalcmd.NewRelease},
 	{"delete", "Repair", cli.Changes, removalcmd.NewDelete},
-	{"verify", "Repair", cli.Changes, newVerifyCmd},
-	{"recover", "Repair", cli.Changes, newRecoverCmd},
-	{"salvage", "Repair", cli.Changes, newSalvageCmd},
+	{"verify", "Repair", cli.Changes, datacmd.NewVerify},
+	{"recover", "Repair", cli.Changes, datacmd.NewRecover},
+	{"salvage", "Repair", cli.Changes, datacmd.NewSalvage},
 
 	{"demo", "Try", cli.Runs, demo.New},
 	{"local", "Try", cli.Runs, func(s cli.Streams) *cobra.Command { return newLocalCmd(s, &localArgs{}) }},

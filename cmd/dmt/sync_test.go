@@ -1,26 +1,11 @@
 package main
 
 import (
-	"io/fs"
-	"os"
 	"path/filepath"
 	"testing"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
-
-// Backups and saved exports are written this way.
-func TestWriteFileAtomic_SyncsAroundTheRename(t *testing.T) {
-	testenv.CheckSyncs(t, func(dir string) func() error {
-		return func() error {
-			return writeOutput(fileops.Output{Path: filepath.Join(dir, "backup.db")}, func(f *os.File) error {
-				_, err := f.WriteString("content")
-				return err
-			})
-		}
-	}, "backup.db.N.partial", "./ [backup.db]")
-}
 
 // The members of "dmt local" find this directory in place, so they do not sync its parent.
 func TestLocal_SyncsANewDirectory(t *testing.T) {
@@ -28,19 +13,4 @@ func TestLocal_SyncsANewDirectory(t *testing.T) {
 		a := &localArgs{dir: filepath.Join(dir, "data")}
 		return func() error { return a.saveAddresses(savedAddresses{}) }
 	}, "./ [data]")
-}
-
-// Windows syncs a directory only with full write access to it.
-func TestWriteFileAtomic_SucceedsWhereTheDirectoryCannotBeSynced(t *testing.T) {
-	dir := testenv.MemoryDir(t)
-	t.Cleanup(fileops.ObserveSyncs(dir, func(path string) error {
-		if path == dir {
-			return fs.ErrPermission
-		}
-		return nil
-	}))
-
-	if err := writeOutput(fileops.Output{Path: filepath.Join(dir, "backup.db")}, func(*os.File) error { return nil }); err != nil {
-		t.Errorf("writeOutput = %v, want nil", err)
-	}
 }

@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"cmp"
@@ -35,7 +35,8 @@ type salvageArgs struct {
 	progress    cli.ProgressLines
 }
 
-func newSalvageCmd(s cli.Streams) *cobra.Command {
+// NewSalvage returns the command "dmt salvage".
+func NewSalvage(s cli.Streams) *cobra.Command {
 	a := &salvageArgs{}
 	cmd := &cobra.Command{
 		Use:   "salvage DIR",
@@ -413,7 +414,7 @@ func adminCommandLine(e *storage.Entry) string {
 	case storage.KindRetention:
 		return "dmt retention set, to " + strings.Join(strings.Split(strings.TrimSpace(e.Tiers.String()), "\n"), ", ")
 	case storage.KindRetentionRule:
-		return retentionRuleCommand(*e.RetentionRule)
+		return cli.RetentionRuleCommand(*e.RetentionRule)
 	}
 
 	if len(e.Token.Secrets) > 0 {

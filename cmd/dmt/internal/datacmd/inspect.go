@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"bufio"
@@ -35,7 +35,8 @@ type inspectArgs struct {
 	showBins     bool
 }
 
-func newInspectCmd(s cli.Streams) *cobra.Command {
+// NewInspect returns the command "dmt inspect".
+func NewInspect(s cli.Streams) *cobra.Command {
 	a := &inspectArgs{}
 	cmd := &cobra.Command{
 		Use:   "inspect FILE [METRIC]",
@@ -97,7 +98,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 	if len(report.Damaged) > 0 {
 		return cli.Failuref("%s: %d corrupt records, first: %w", a.file, len(report.Damaged)+report.More, report.Damaged[0])
 	}
-	db, cluster, err := openBackup(a.file)
+	db, cluster, err := cli.OpenBackup(a.file)
 	if err != nil {
 		return err
 	}
@@ -116,10 +117,10 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage.DB, cluster storage.Cluster, state storage.FlushedState) error {
 	stored, _, err := db.Metrics(ctx, nil, storage.Filter{})
 	if err != nil {
-		return backupError(a.file, err)
+		return cli.BackupError(a.file, err)
 	}
 	m := storedFileToProto(db, cluster, state, stored)
-	metrics := metricsTable(&a.Output, m.GetMetrics())
+	metrics := cli.MetricsTable(&a.Output, m.GetMetrics())
 	if storage.MigrationBytes(a.file) > 0 {
 		m.Size = fileops.Size(a.file) // report the original's size, since db is a migrated copy
 	}
@@ -192,7 +193,7 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 		return a.writeSketch(&w, r, !isSingle)
 	})
 	if err != nil {
-		return backupError(a.file, err)
+		return cli.BackupError(a.file, err)
 	}
 	if err := errors.Join(w.Flush(), buffered.Flush()); err != nil || found {
 		return err

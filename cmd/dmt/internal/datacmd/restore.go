@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"cmp"
@@ -28,7 +28,8 @@ type restoreArgs struct {
 	raftfsm.RestoreOptions
 }
 
-func newRestoreCmd(s cli.Streams) *cobra.Command {
+// NewRestore returns the command "dmt restore".
+func NewRestore(s cli.Streams) *cobra.Command {
 	a := &restoreArgs{}
 	cmd := &cobra.Command{
 		Use:   "restore {FILE | --stdin} --dir DIR",

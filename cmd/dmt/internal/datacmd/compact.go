@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"context"
@@ -26,7 +26,8 @@ type compactArgs struct {
 	all   bool
 }
 
-func newCompactCmd(s cli.Streams) *cobra.Command {
+// NewCompact returns the command "dmt compact".
+func NewCompact(s cli.Streams) *cobra.Command {
 	a := &compactArgs{}
 	cmd := &cobra.Command{
 		Use:   "compact",

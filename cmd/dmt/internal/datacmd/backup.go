@@ -1,4 +1,6 @@
-package main
+// Package datacmd implements the commands that copy, check and repair a member's data: "dmt backup", "restore",
+// "recover", "salvage", "inspect", "verify" and "compact".
+package datacmd
 
 import (
 	"context"
@@ -34,7 +36,8 @@ type backupArgs struct {
 	tempDir   string
 }
 
-func newBackupCmd(s cli.Streams) *cobra.Command {
+// NewBackup returns the command "dmt backup".
+func NewBackup(s cli.Streams) *cobra.Command {
 	a := &backupArgs{}
 	cmd := &cobra.Command{
 		Use:   "backup {FILE | --stdout}",
@@ -119,7 +122,7 @@ func runBackup(ctx context.Context, s cli.Streams, a *backupArgs) error {
 			if a.stdout {
 				return writeThroughTempFile(ctx, io.MultiWriter(s.Out, op.ByteCounter("writing", 0)), a.tempDir, write)
 			}
-			return writeOutput(a.output(), write)
+			return cli.WriteFile(a.output(), write)
 		})
 	})
 	if err != nil {
@@ -239,17 +242,4 @@ func writeThroughTempFile(ctx context.Context, out io.Writer, dir string, write 
 		return cli.Failuref("write the backup to standard output: %w", err)
 	}
 	return nil
-}
-
-// writeOutput writes a file. An error from write keeps its own exit code; any other error is wrapped in a cli.Failure.
-func writeOutput(file fileops.Output, write func(*os.File) error) error {
-	var writeErr error
-	err := file.Write(func(f *os.File) error {
-		writeErr = write(f)
-		return writeErr
-	})
-	if err != nil && writeErr == nil {
-		return cli.Failure{Err: err}
-	}
-	return err
 }

@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"context"
@@ -24,7 +24,8 @@ type verifyArgs struct {
 	dir   string
 }
 
-func newVerifyCmd(s cli.Streams) *cobra.Command {
+// NewVerify returns the command "dmt verify".
+func NewVerify(s cli.Streams) *cobra.Command {
 	a := &verifyArgs{}
 	a.AcceptsGateway = true
 	cmd := &cobra.Command{

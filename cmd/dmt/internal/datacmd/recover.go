@@ -1,4 +1,4 @@
-package main
+package datacmd
 
 import (
 	"cmp"
@@ -29,7 +29,8 @@ type recoverArgs struct {
 	peerConnection   cli.Connection // credentials for probing the other members; Addrs is unused
 }
 
-func newRecoverCmd(s cli.Streams) *cobra.Command {
+// NewRecover returns the command "dmt recover".
+func NewRecover(s cli.Streams) *cobra.Command {
 	a := &recoverArgs{probeTimeout: 2 * time.Second}
 	cmd := &cobra.Command{
 		Use:   "recover --dir DIR",
