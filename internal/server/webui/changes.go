@@ -129,11 +129,7 @@ func (ui *UI) changesPage(ctx context.Context, form url.Values) (*renderedPage, 
 		}
 	}
 
-	p, err := renderTemplate("changes.html", v)
-	if err == nil {
-		p.status = status
-	}
-	return p, err
+	return renderTemplate(status, "changes.html", v)
 }
 
 // parseChangesQuery builds the query from the URL parameters. It is a stale read, as in queryFromForm.

@@ -3,6 +3,7 @@ package webui
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"net/url"
 	"strconv"
 	"strings"
@@ -67,7 +68,7 @@ func (ui *UI) clusterPage(ctx context.Context, _ url.Values) (*renderedPage, err
 	if n := status.FailuresTolerated; n != nil && !v.Verdict.Fails {
 		v.FailuresTolerated = int(*n)
 	}
-	return renderTemplate("cluster.html", v)
+	return renderTemplate(http.StatusOK, "cluster.html", v)
 }
 
 func (ui *UI) newHealthView(status *dmtv1.StatusResponse) healthView {

@@ -86,12 +86,11 @@ func (ui *UI) writeErrorView(w http.ResponseWriter, r *http.Request, status int,
 	v.Sections = own.sectionLinks(v.Root)
 	v.TokenName, v.HasSession = own.tokenName, own.hasSession
 
-	p, err := renderTemplate("error.html", v)
+	p, err := renderTemplate(status, "error.html", v)
 	if err != nil {
 		route.WriteTextError(w, r, ui.Errors.ConnectError(err))
 		return
 	}
-	p.status = status
 	p.ServeHTTP(w, r)
 }
 

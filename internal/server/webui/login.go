@@ -56,12 +56,11 @@ func (ui *UI) writeLoginForm(w http.ResponseWriter, r *http.Request, status int,
 	v.To = safeRedirectPath(v.To)
 	v.SessionHours = auth.SessionLifetime.Hours()
 
-	p, err := renderTemplate("login.html", v)
+	p, err := renderTemplate(status, "login.html", v)
 	if err != nil {
 		ui.writePageError(w, r, ui.Errors.ConnectError(err))
 		return
 	}
-	p.status = status
 	p.ServeHTTP(w, r)
 }
 

@@ -236,11 +236,7 @@ func (ui *UI) renderMetricView(ctx context.Context, page string, v *metricView, 
 		}
 		v.Alarms = cluster.GetAlarms()
 	}
-	p, err := renderTemplate(page+".html", v)
-	if err == nil {
-		p.status = status
-	}
-	return p, err
+	return renderTemplate(status, page+".html", v)
 }
 
 // catchUp sets the page's time zone, and waits until the source is as recent as the read level requires.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/http"
 	"net/url"
 	"slices"
 	"strconv"
@@ -157,7 +158,7 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 	// The member's data may be wrong. Its alarms tell why, so the page must not fail.
 	if readErr != nil {
 		v.Problem = messageOf(ui.Errors.Map(readErr))
-		return renderTemplate("overview.html", v)
+		return renderTemplate(http.StatusOK, "overview.html", v)
 	}
 
 	var omitted omittedNames
@@ -185,7 +186,7 @@ func (ui *UI) overviewPage(ctx context.Context, form url.Values) (*renderedPage,
 
 	v.Notices = ui.Reader.Notices()
 	v.throttleAutoRefresh(time.Since(began))
-	return renderTemplate("overview.html", v)
+	return renderTemplate(http.StatusOK, "overview.html", v)
 }
 
 // fillMetricTable sorts the rows, and lists the first. It computes the figures of only those, unless the

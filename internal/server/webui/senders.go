@@ -2,6 +2,7 @@ package webui
 
 import (
 	"context"
+	"net/http"
 	"net/url"
 	"time"
 
@@ -29,7 +30,7 @@ func (ui *UI) sendersPage(ctx context.Context, form url.Values) (*renderedPage, 
 	if ui.isInvalidInput(err) {
 		v.Problem = messageOf(err)
 		v.Refresh = 0
-		return renderInvalidInput("senders.html", v)
+		return renderTemplate(http.StatusBadRequest, "senders.html", v)
 	}
 	if err != nil {
 		return nil, err
@@ -41,5 +42,5 @@ func (ui *UI) sendersPage(ctx context.Context, form url.Values) (*renderedPage, 
 	})
 	v.IfEmpty = senderview.DescribeEmpty(v.Name, v.Node)
 	v.throttleAutoRefresh(time.Since(began))
-	return renderTemplate("senders.html", v)
+	return renderTemplate(http.StatusOK, "senders.html", v)
 }

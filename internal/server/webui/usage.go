@@ -56,7 +56,7 @@ func (ui *UI) usagePage(ctx context.Context, form url.Values) (*renderedPage, er
 	if ui.isInvalidInput(err) {
 		v.Problem = messageOf(err)
 		v.Sort = "" // it may be the invalid part, and the form cannot change it
-		return renderInvalidInput("usage.html", v)
+		return renderTemplate(http.StatusBadRequest, "usage.html", v)
 	}
 	if err != nil {
 		return nil, err
@@ -67,20 +67,10 @@ func (ui *UI) usagePage(ctx context.Context, form url.Values) (*renderedPage, er
 		v.KeepNearLimits()
 	}
 	v.Columns = sortTable(nil, usageColumns, v.Sort, func(by string) string { return "./usage?" + withParams(form, "sort", by).Encode() })
-	return renderTemplate("usage.html", v)
+	return renderTemplate(http.StatusOK, "usage.html", v)
 }
 
 // isInvalidInput reports whether err is about the parameters of a page.
 func (ui *UI) isInvalidInput(err error) bool {
 	return err != nil && connect.CodeOf(ui.Errors.Map(err)) == connect.CodeInvalidArgument
-}
-
-// renderInvalidInput is renderTemplate for a page that shows its form and the fault in it.
-func renderInvalidInput(name string, data any) (*renderedPage, error) {
-	p, err := renderTemplate(name, data)
-	if err != nil {
-		return nil, err
-	}
-	p.status = http.StatusBadRequest
-	return p, nil
 }

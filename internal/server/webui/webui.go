@@ -222,13 +222,13 @@ func (p *renderedPage) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	_, _ = w.Write(p.body) // fails only if the client has disconnected
 }
 
-// renderTemplate executes the named HTML template.
-func renderTemplate(name string, data any) (*renderedPage, error) {
+// renderTemplate executes the named HTML template, for a response with the given status.
+func renderTemplate(status int, name string, data any) (*renderedPage, error) {
 	var b bytes.Buffer
 	if err := pageTemplates().ExecuteTemplate(&b, name, data); err != nil {
 		return nil, err
 	}
-	return &renderedPage{http.StatusOK, "text/html; charset=utf-8", b.Bytes()}, nil
+	return &renderedPage{status, "text/html; charset=utf-8", b.Bytes()}, nil
 }
 
 // layoutView is the template data that all pages share.
