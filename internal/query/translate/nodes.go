@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // IsNodeLabel reports whether PromQL uses the label for dmt's node.
@@ -41,8 +42,6 @@ func (q Query) ResolveNodes(labels []string) Query {
 }
 
 var (
-	globEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`)
-
 	// globLike matches the regular expressions that regexpToGlob translates.
 	globLike     = lazy.Regexp(`^([\w:/@-]|\\[.-]|\.[*+]?|\[\w[\w-]*\])+$`)
 	regexpToGlob = strings.NewReplacer(`\.`, ".", `\-`, "-", ".*", "*", ".+", "?*", ".", "?")
@@ -54,7 +53,7 @@ func nodePatterns(c Condition) []string {
 		return nil
 	}
 	if !strings.HasSuffix(c.Op, "~") {
-		return []string{globEscaper.Replace(c.Value)}
+		return []string{window.EscapeNode(c.Value)}
 	}
 
 	expression := c.Value

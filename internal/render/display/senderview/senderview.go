@@ -183,15 +183,13 @@ func splitByNode(r *dmtv1.SenderOutcome, all bool, formatTime func(unix int64) s
 }
 
 // NamePattern returns a search for exactly the name of the row.
-func (r Row) NamePattern() string { return wildcardEscaper.Replace(r.Name) }
+func (r Row) NamePattern() string { return window.EscapeNode(r.Name) }
 
 // NodePattern returns a search for exactly the node of the row.
-func (r Row) NodePattern() string { return wildcardEscaper.Replace(r.Node) }
+func (r Row) NodePattern() string { return window.EscapeNode(r.Node) }
 
 // Labels returns Example without its node.
 func (r Row) Labels() string { return strings.TrimPrefix(r.Example, r.Node) }
-
-var wildcardEscaper = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`)
 
 func newRow(r *dmtv1.SenderOutcome, formatTime func(unix int64) string) Row {
 	row := Row{
