@@ -11,7 +11,7 @@ import (
 func TestRelease_MatchesTheDocuments(t *testing.T) {
 	for path, pattern := range map[string]string{
 		"CHANGELOG.md":                               `(?m)^## (\d\S*)`,
-		"docs/operating.md":                          `dmt_([\d.]+)_amd64`,
+		"docs/install.md":                            `dmt_([\d.]+)_amd64`,
 		"docs/single-server.md":                      `dmt_([\d.]+)_amd64`,
 		"docs/kubernetes/kustomization.yaml":         `newTag: (\S+)`,
 		"docs/kubernetes/gateway/kustomization.yaml": `newTag: (\S+)`,
