@@ -30,7 +30,7 @@ const (
 // A cluster that was created without a format has format 0 until it is upgraded.
 type ClusterFormat uint32
 
-// These are the cluster formats. docs/upgrading.md#cluster-formats lists the features of each.
+// These are the cluster formats. The table of formats in raftfsm/DESIGN.md lists the features of each.
 const (
 	ClusterFormat1 ClusterFormat = 1
 	ClusterFormat2 ClusterFormat = 2

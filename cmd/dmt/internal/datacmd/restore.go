@@ -60,8 +60,8 @@ everything readable of a corrupt FILE, and lists the lost metrics and time spans
 is never changed. For other programs, use --json or -o csv; DMT_OUTPUT has no effect.
 
 The log clock jumps from the time of the backup to the present. Data that is then past
-its retention expires a day later, or after "dmt clock accept". Use "dmt retention set"
-to keep it longer.
+its retention expires after "dmt clock accept", or by itself after a day or more; see
+"dmt clock --help". Use "dmt retention set" to keep it longer.
 
 With --force, the cluster keeps the tokens of the replaced member, so revoked ones stay
 revoked and newer ones work. If DIR is empty or unreadable, nothing can tell of such
