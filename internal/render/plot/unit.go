@@ -125,7 +125,8 @@ func CheckComparable(current, base Unit) error {
 	if !current.IsKnown() || !base.IsKnown() || current.symbol == base.symbol {
 		return nil
 	}
-	message := fmt.Sprintf("the values are in %s, but those of the base in %s, so they cannot be compared: select one unit on both sides", current, base)
+	message := fmt.Sprintf("the values are in %s, but those of the base in %s, so they cannot be compared: "+
+		"select the same unit on both sides, or query each side and convert the results", current, base)
 	return &window.InputError{Field: "metric", Reason: window.ReasonMixedUnits, Message: message}
 }
 
