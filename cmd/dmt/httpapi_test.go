@@ -18,7 +18,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 )
 
-const httpAPI = "../../docs/http-api.md"
+const (
+	httpAPI    = "../../docs/http-api.md"
+	otherCalls = "testdata/httpapi.md" // the calls that the page leaves to the schema
+)
 
 // localCluster runs "dmt local" for a test and returns the addresses of its members.
 func localCluster(t *testing.T, flags ...string) []string {
@@ -42,7 +45,7 @@ func bulkCluster(t *testing.T) string {
 	return strings.Join(localCluster(t, "--members", strconv.Itoa(testenv.Rounds(1, 3))), ",")
 }
 
-// Runs every command in docs/http-api.md in order, and compares its output with the page, where "…"
+// Runs every command in docs/http-api.md and otherCalls in order, and compares its output with the page, where "…"
 // matches anything. As the page explains, a first call may be reported as a duplicate.
 func TestHTTPAPI_DocumentedCommandsWork(t *testing.T) {
 	testenv.Long(t)
@@ -52,7 +55,7 @@ func TestHTTPAPI_DocumentedCommandsWork(t *testing.T) {
 	}
 	members, dir := localCluster(t), t.TempDir()
 	called := make(map[string]bool)
-	for _, b := range blocksOf(t, httpAPI) {
+	for _, b := range append(blocksOf(t, httpAPI), blocksOf(t, otherCalls)...) {
 		if b.language != "console" {
 			continue
 		}
@@ -84,7 +87,7 @@ func TestHTTPAPI_DocumentedCommandsWork(t *testing.T) {
 	methods := dmtv1.File_dmt_v1_tracker_proto.Services().ByName("Tracker").Methods()
 	for i := range methods.Len() {
 		if name := string(methods.Get(i).Name()); !called[name] {
-			t.Errorf("%s has no command for %s", httpAPI, name)
+			t.Errorf("neither %s nor %s has a command for %s", httpAPI, otherCalls, name)
 		}
 	}
 }
