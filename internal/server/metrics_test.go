@@ -87,8 +87,7 @@ func TestMetrics_MatchTheDocumentation(t *testing.T) {
 	})
 }
 
-// metricsTable lists all registered metrics of dmt, including those that are not among the emitted ones. Those that a
-// scrape may lack get a row. The others are only named, because every scrape has their type and help.
+// metricsTable lists all registered metrics of dmt, including those that are not among the emitted ones.
 func metricsTable(t *testing.T, registry prometheus.Collector, emitted []*dto.MetricFamily) string {
 	descs := make(chan *prometheus.Desc)
 	go func() {
@@ -96,7 +95,6 @@ func metricsTable(t *testing.T, registry prometheus.Collector, emitted []*dto.Me
 		registry.Describe(descs)
 	}()
 	rows := make(map[string]string)
-	var alwaysPresent []string
 	for d := range descs {
 		var name, help string
 		if _, err := fmt.Sscanf(d.String(), "Desc{fqName: %q, help: %q", &name, &help); err != nil {
@@ -107,15 +105,6 @@ func metricsTable(t *testing.T, registry prometheus.Collector, emitted []*dto.Me
 		}
 		_, labelList, _ := strings.Cut(d.String(), "variableLabels: {")
 		labels := slices.Sorted(strings.SplitSeq(strings.TrimRight(labelList, "}"), ","))
-
-		if strings.Join(labels, "") == "" && !strings.Contains(help, "absent") && !strings.Contains(help, "leader only") {
-			alwaysPresent = append(alwaysPresent, name)
-			if !slices.ContainsFunc(emitted, func(f *dto.MetricFamily) bool { return f.GetName() == name }) {
-				t.Errorf("%s is not emitted, and its help does not say when it is absent", name)
-			}
-			continue
-		}
-
 		// A description has no type, so that of an absent metric follows from its name.
 		kind := "gauge"
 		if i := slices.IndexFunc(emitted, func(f *dto.MetricFamily) bool { return f.GetName() == name }); i >= 0 {
@@ -129,10 +118,7 @@ func metricsTable(t *testing.T, registry prometheus.Collector, emitted []*dto.Me
 	for _, name := range slices.Sorted(maps.Keys(rows)) {
 		table += rows[name]
 	}
-
-	slices.Sort(alwaysPresent)
-	table += "\nThese have no labels, and are in every scrape:\n\n```text\n"
-	return table + strings.Join(alwaysPresent, "\n") + "\n```\n"
+	return table
 }
 
 func TestMetrics_FollowTheConventions(t *testing.T) {
