@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"syscall"
 	"testing"
@@ -208,6 +209,30 @@ func BenchmarkRecordingCalls(b *testing.B) {
 		t := newStandaloneTracker(b)
 		return func(v int64) { t.AddValue("web-1", v) }
 	})
+}
+
+// BenchmarkMedianTracker_Paced calls AddValue once a millisecond, so that the processor's caches are cold. It reports the
+// median wall time, less that of reading the clock.
+func BenchmarkMedianTracker_Paced(b *testing.B) {
+	c := newDiscardingClient(b, 0)
+	tracker := c.MedianTracker("m")
+	vs := lognormal(1<<14, 1)
+
+	var durations []time.Duration
+	for i := 0; b.Loop(); i++ {
+		time.Sleep(time.Millisecond)
+		v := vs[i%len(vs)]
+
+		first := time.Now()
+		began := time.Now()
+		tracker.AddValue("web-1", v)
+		ended := time.Now()
+		durations = append(durations, ended.Sub(began)-began.Sub(first))
+	}
+	flush(b, c)
+
+	slices.Sort(durations)
+	b.ReportMetric(float64(durations[len(durations)/2]), "ns/op")
 }
 
 // BenchmarkRecorders records ten values on each of many recorders, and ends the bucket. The recorders are either kept,

@@ -70,7 +70,12 @@ func measureOutage(b *testing.B, metrics, values int, limitBytes int64, outage t
 			next = (next + values) % (len(samples) - values)
 			h.AddInts(samples[next : next+values])
 		}
+
+		// The client must not take the simulated time for a step of the clock.
+		c.sender.mu.Lock()
 		nowUnix.Add(bucketSeconds)
+		c.sender.nodeClock.steps.last = c.sender.readClocks()
+		c.sender.mu.Unlock()
 		c.sender.rotateAndFlushDue()
 	}
 	drain := func() {

@@ -17,14 +17,17 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
+const agedNodes = 10_000
+
 // BenchmarkEstimateMedian reports median latencies on three members in this process, with 10,000 nodes:
 //
 //   - add+estimate: AddValue and EstimateMedian, which make a replicated write and a query
 //   - estimate: EstimateMedian without a new value
 //   - week: the median of the last seven days
 //   - bare: two empty HTTP requests on loopback
+//   - unsent: EstimateMedian after a new value of every node
 //
-// The calls take turns, so that other load on the machine affects all alike.
+// The first four take turns, so that other load on the machine affects them alike.
 func BenchmarkEstimateMedian(b *testing.B) {
 	tiers := window.StandardTiers()
 	tiers[len(tiers)-1].KeepNode = 0 // otherwise values older than two years are rejected
@@ -76,6 +79,13 @@ func BenchmarkEstimateMedian(b *testing.B) {
 				measure("bare", func() error { return errors.Join(request(), request()) })
 			}
 
+			for range 21 {
+				for n := range agedNodes {
+					tracker.AddValue(fmt.Sprint("node-", n), 1)
+				}
+				measure("unsent", estimate)
+			}
+
 			b.ReportMetric(0, "ns/op")
 			for name, list := range latencies {
 				slices.Sort(list)
@@ -88,7 +98,7 @@ func BenchmarkEstimateMedian(b *testing.B) {
 // addAgedHistory adds values of all 10,000 nodes for today. Each past day gets 4,000 values of 100 nodes in turn,
 // because loading all nodes would take too long.
 func addAgedHistory(b *testing.B, c *client.Client, days int) {
-	const nodes, valuesPerNode = 10_000, 40
+	const valuesPerNode = 40
 	load, err := c.Load(b.Context(), [16]byte{1}, client.LoadOptions{})
 	if err != nil {
 		b.Fatal(err)
@@ -104,7 +114,7 @@ func addAgedHistory(b *testing.B, c *client.Client, days int) {
 		}
 
 		at := now.AddDate(0, 0, -age)
-		for n := age % stride; n < nodes; n += stride {
+		for n := age % stride; n < agedNodes; n += stride {
 			node := fmt.Sprint("node-", n)
 			count += valuesPerNode
 			for range valuesPerNode {

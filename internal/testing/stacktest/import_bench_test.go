@@ -20,6 +20,7 @@ var (
 	importScrapes    = flag.Int("dmt.scrapes", 3, "scrapes of each histogram")
 	importInterval   = flag.Duration("dmt.every", 7*time.Hour, "time between these scrapes")
 	importClassic    = flag.Bool("dmt.classic", false, "import classic histograms instead of native ones")
+	importResolution = flag.String("dmt.resolution", "", "the --resolution of the import")
 )
 
 // BenchmarkImport gives three members a history, by "dmt import" or by remote write. Run it once, with
@@ -31,6 +32,9 @@ func BenchmarkImport(b *testing.B) {
 		from := startPrometheusWith(b, r)
 		measureBackfill(b, r, func(leader *process) {
 			cmd := r.importCommand(from.process, leader)
+			if *importResolution != "" {
+				cmd.Args = append(cmd.Args, "--resolution", *importResolution)
+			}
 			cmd.Stderr = b.Output()
 			if err := cmd.Start(); err != nil {
 				b.Fatal(err)

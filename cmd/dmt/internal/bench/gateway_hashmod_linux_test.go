@@ -44,7 +44,7 @@ func BenchmarkGatewayHashmod(b *testing.B) {
 	if *prometheusFlag == "" {
 		b.Skip("needs -prometheus")
 	}
-	lab := newGatewayLab(b)
+	lab := newProcessLab(b)
 	prometheusAddr := lab.freeAddrs(1)[0]
 	upstream := []string{"--prometheus-upstream", "http://" + prometheusAddr}
 	var clusters []*localCluster
@@ -112,7 +112,7 @@ func BenchmarkGatewayHashmod(b *testing.B) {
 }
 
 // measureCores returns the mean number of cores that each cluster uses during the next period.
-func (l gatewayLab) measureCores(clusters []*localCluster, period time.Duration) (cores []float64) {
+func (l processLab) measureCores(clusters []*localCluster, period time.Duration) (cores []float64) {
 	var before []time.Duration
 	for _, c := range clusters {
 		before = append(before, l.cpuTime(c.members...))
@@ -126,7 +126,7 @@ func (l gatewayLab) measureCores(clusters []*localCluster, period time.Duration)
 
 // startPrometheus starts a Prometheus and its targets, and returns when they begin to observe values. The
 // targets are divided among the first hashmodClusters receivers. Any further receiver gets all of them.
-func (l gatewayLab) startPrometheus(addr string, targets int, receivers []string) *hashmodExporter {
+func (l processLab) startPrometheus(addr string, targets int, receivers []string) *hashmodExporter {
 	exporter := newHashmodExporter(targets)
 	server := httptest.NewServer(exporter)
 	l.Cleanup(server.Close)
@@ -157,7 +157,7 @@ func (l gatewayLab) startPrometheus(addr string, targets int, receivers []string
 	return exporter
 }
 
-func (l gatewayLab) query(c *client.Client, q window.Query) []window.Result {
+func (l processLab) query(c *client.Client, q window.Query) []window.Result {
 	l.Helper()
 	ctx, cancel := context.WithTimeout(l.Context(), time.Minute)
 	defer cancel()
@@ -167,7 +167,7 @@ func (l gatewayLab) query(c *client.Client, q window.Query) []window.Result {
 }
 
 // queryWhileKilling makes 150 queries, and kills victim at the 30th. No query may fail, and the count must not fall.
-func (l gatewayLab) queryWhileKilling(c *client.Client, victim *memberProcess) {
+func (l processLab) queryWhileKilling(c *client.Client, victim *memberProcess) {
 	var last uint64
 	var longest time.Duration
 	process := victim.cmd.Process
@@ -190,7 +190,7 @@ func (l gatewayLab) queryWhileKilling(c *client.Client, victim *memberProcess) {
 }
 
 // compareResults compares the results of a gateway with those of the single cluster, and with the exact values.
-func (l gatewayLab) compareResults(merged, single *client.Client, name string, values []float64) {
+func (l processLab) compareResults(merged, single *client.Client, name string, values []float64) {
 	whole := window.Query{Metric: window.Metric(name + "{*}"), Quantiles: []float64{0.01, 0.5, 0.9, 0.99, 0.999}}
 	for _, c := range []*client.Client{single, merged} {
 		for i := 0; i < 60 && l.query(c, whole)[0].Count < uint64(len(values)); i++ {

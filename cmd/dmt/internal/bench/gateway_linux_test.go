@@ -24,7 +24,7 @@ const gatewayRepeats = 30
 // BenchmarkGatewayScaling measures gateways in front of 2, 4 and 16 clusters of one member with equal
 // amounts of data. Each query has new gateways, so that the peak memory is its own, and asks them in turn.
 func BenchmarkGatewayScaling(b *testing.B) {
-	lab := newGatewayLab(b)
+	lab := newProcessLab(b)
 	end := time.Now().Truncate(api.SendInterval)
 	var clusters [][]string
 	for i := range 16 {
@@ -67,31 +67,31 @@ func BenchmarkGatewayScaling(b *testing.B) {
 	}
 }
 
-// gatewayLab runs clusters and gateways as child processes until the end of a benchmark.
-type gatewayLab struct{ *testing.B }
+// processLab runs clusters, gateways and agents as child processes until the end of a benchmark.
+type processLab struct{ *testing.B }
 
-func newGatewayLab(b *testing.B) gatewayLab {
+func newProcessLab(b *testing.B) processLab {
 	if *binariesFlag == "" {
 		b.Skip("needs -dmt")
 	}
 	b.ReportMetric(0, "ns/op")
-	return gatewayLab{b}
+	return processLab{b}
 }
 
-func (l gatewayLab) check(err error) {
+func (l processLab) check(err error) {
 	l.Helper()
 	if err != nil {
 		l.Fatal(err)
 	}
 }
 
-func (l gatewayLab) freeAddrs(n int) []string {
+func (l processLab) freeAddrs(n int) []string {
 	addrs, err := loopback.FreeAddrs(n)
 	l.check(err)
 	return addrs
 }
 
-func (l gatewayLab) startCluster(size int, flags ...string) *localCluster {
+func (l processLab) startCluster(size int, flags ...string) *localCluster {
 	c := &localCluster{opts: &options{retention: "standard", precision: 7}, dir: l.TempDir()}
 	l.Cleanup(func() { l.check(c.close()) })
 	addrs := l.freeAddrs(size)
@@ -108,7 +108,7 @@ func (l gatewayLab) startCluster(size int, flags ...string) *localCluster {
 }
 
 // startServer starts a process, and waits until it responds at readyPath.
-func (l gatewayLab) startServer(p *memberProcess, readyPath string) *memberProcess {
+func (l processLab) startServer(p *memberProcess, readyPath string) *memberProcess {
 	l.check(p.start())
 	l.Cleanup(func() { l.check(p.kill()) })
 	l.check(pollUntil(l.Context(), clusterWaitTimeout, "wait for "+p.name, func(ctx context.Context) error {
@@ -118,7 +118,7 @@ func (l gatewayLab) startServer(p *memberProcess, readyPath string) *memberProce
 	return p
 }
 
-func (l gatewayLab) startGateway(clusters [][]string, flags ...string) *memberProcess {
+func (l processLab) startGateway(clusters [][]string, flags ...string) *memberProcess {
 	addr := l.freeAddrs(1)[0]
 	flags = append([]string{"gateway", "--addr", addr}, flags...)
 	for i, addrs := range clusters {
@@ -127,7 +127,7 @@ func (l gatewayLab) startGateway(clusters [][]string, flags ...string) *memberPr
 	return l.startServer(&memberProcess{name: "gateway", addr: addr, binary: *binariesFlag, flags: flags}, "/metrics")
 }
 
-func (l gatewayLab) newClient(addrs ...string) *client.Client {
+func (l processLab) newClient(addrs ...string) *client.Client {
 	c, err := client.New(addrs, client.Options{})
 	l.check(err)
 	l.Cleanup(func() { _ = c.Close(l.Context()) }) // all values have been flushed
@@ -135,7 +135,7 @@ func (l gatewayLab) newClient(addrs ...string) *client.Client {
 }
 
 // fillCluster adds 70 minutes of lognormal values: 100 in each bucket, for 8 routes on 5 nodes.
-func (l gatewayLab) fillCluster(addrs []string, number int, end time.Time) {
+func (l processLab) fillCluster(addrs []string, number int, end time.Time) {
 	c, random := l.newClient(addrs...), rand.New(rand.NewPCG(1, uint64(number)))
 	for node := range 5 {
 		recorder := c.Recorder(fmt.Sprintf("node-%d-%d", number, node), client.RecorderOptions{})
@@ -151,7 +151,7 @@ func (l gatewayLab) fillCluster(addrs []string, number int, end time.Time) {
 	}
 }
 
-func (l gatewayLab) cpuTime(processes ...*memberProcess) (sum time.Duration) {
+func (l processLab) cpuTime(processes ...*memberProcess) (sum time.Duration) {
 	for _, p := range processes {
 		used, err := processCPU(p.cmd.Process.Pid)
 		l.check(err)
@@ -160,7 +160,7 @@ func (l gatewayLab) cpuTime(processes ...*memberProcess) (sum time.Duration) {
 	return sum
 }
 
-func (l gatewayLab) peakResidentKiB(p *memberProcess) (size float64) {
+func (l processLab) peakResidentKiB(p *memberProcess) (size float64) {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
 	l.check(err)
 	_, rest, _ := strings.Cut(string(status), "VmHWM:")
@@ -170,7 +170,7 @@ func (l gatewayLab) peakResidentKiB(p *memberProcess) (size float64) {
 }
 
 // sumCounter returns the sum of all series of a counter in the /metrics of p.
-func (l gatewayLab) sumCounter(p *memberProcess, name string) (sum float64) {
+func (l processLab) sumCounter(p *memberProcess, name string) (sum float64) {
 	text, err := fetchText(l.Context(), p.addr, "/metrics")
 	l.check(err)
 	for line := range strings.SplitSeq(text, "\n") {
@@ -184,7 +184,7 @@ func (l gatewayLab) sumCounter(p *memberProcess, name string) (sum float64) {
 }
 
 // queryPromQL returns a response that has at least one series.
-func (l gatewayLab) queryPromQL(addr, path string) string {
+func (l processLab) queryPromQL(addr, path string) string {
 	l.Helper()
 	text, err := fetchText(l.Context(), addr, path)
 	l.check(err)

@@ -19,7 +19,7 @@ func BenchmarkGatewayRoundTrips(b *testing.B) {
 	if *prometheusFlag == "" {
 		b.Skip("needs -prometheus")
 	}
-	lab, link := newGatewayLab(b), new(distantLink)
+	lab, link := newProcessLab(b), new(distantLink)
 	var members []string
 	var proxies [][]string
 	for i := range hashmodClusters {
@@ -72,7 +72,7 @@ func (d *distantLink) completed() int {
 }
 
 // startProxy returns the address of a new proxy for target.
-func (d *distantLink) startProxy(lab gatewayLab, target string) string {
+func (d *distantLink) startProxy(lab processLab, target string) string {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	lab.check(err)
 	lab.Cleanup(func() { lab.check(listener.Close()) })

@@ -31,7 +31,7 @@ import (
 )
 
 var (
-	binariesFlag = flag.String("dmt", "", "in BenchmarkOwnClients and BenchmarkDrill: absolute paths of the dmt binaries to measure, separated by commas")
+	binariesFlag = flag.String("dmt", "", "absolute path of the dmt binary to measure; BenchmarkOwnClients and BenchmarkDrill take several, separated by commas")
 	nodesFlag    = flag.Int("nodes", 50_000, "in BenchmarkOwnClients: number of nodes")
 	roundsFlag   = flag.Int("rounds", 6, "in BenchmarkOwnClients: number of measured intervals of ten seconds")
 	proxiedFlag  = flag.Bool("proxied", false, "in BenchmarkOwnClients: the nodes share 1,000 connections, as behind a proxy")
