@@ -3,6 +3,7 @@ package plot
 import (
 	"fmt"
 	"strconv"
+	"sync"
 )
 
 // This file draws fluid charts, which stretch to the width of their HTML container while their text
@@ -32,14 +33,14 @@ var fluidTickSets = []struct {
 }
 
 // fluidStyle returns the CSS of a fluid chart.
-func fluidStyle() string {
+var fluidStyle = sync.OnceValue(func() string {
 	css := ".dmt-stretched path{vector-effect:non-scaling-stroke}\n"
 	for i, set := range fluidTickSets[1:] {
 		css += fmt.Sprintf("@media (min-width:%dpx){.%s{display:none}}@media not all and (min-width:%[1]dpx){.%[3]s{display:none}}",
 			set.minScreenPixels, fluidTickSets[i].class, set.class)
 	}
 	return css
-}
+})
 
 // formatX formats an x coordinate or a width: as a percentage if SVGOptions.Fluid is set, otherwise
 // in pixels.

@@ -1,7 +1,6 @@
 package plot
 
 import (
-	"strings"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -11,6 +10,7 @@ import (
 type timeTick struct {
 	unixSeconds int64
 	label       string
+	isDate      bool // the label has no time of day
 }
 
 // tickInterval is a distance between time ticks, as a number of seconds, days, months or years.
@@ -82,7 +82,7 @@ func fitTimeLabels(axis labelRow, width float64, span window.Span, zone *time.Lo
 		// Dates come first, because a time of day could belong to any day without them.
 		for _, wantsDates := range []bool{true, false} {
 			for _, t := range ticks {
-				if isDate := !strings.Contains(t.label, ":"); isDate == wantsDates {
+				if t.isDate == wantsDates {
 					row.add(width*float64(t.unixSeconds-span.From)/float64(max(1, span.Seconds())), t.label)
 				}
 			}
@@ -102,7 +102,7 @@ func (iv tickInterval) ticks(span window.Span, zone *time.Location) []timeTick {
 		// Skip duplicates: when clocks are put forward, two wall-clock times can denote the same
 		// instant.
 		if unix := t.Unix(); unix > last {
-			ticks = append(ticks, timeTick{unix, iv.tickLabel(t)})
+			ticks = append(ticks, iv.tickAt(t))
 			last = unix
 		}
 	}
@@ -166,18 +166,19 @@ func atWallClock(wall time.Time, zone *time.Location) time.Time {
 	return t.Add(time.Duration(max(0, wall.Unix()-t.Unix()-int64(offset))) * time.Second)
 }
 
-// tickLabel formats t with only the fields that change from tick to tick.
-func (iv tickInterval) tickLabel(t time.Time) string {
+// tickAt returns the tick at t. Its label has only the fields that change from tick to tick.
+func (iv tickInterval) tickAt(t time.Time) timeTick {
 	midnight := t.Hour() == 0 && t.Minute() == 0 && t.Second() == 0
+	layout, isDate := "15:04", false
 	switch {
 	case iv.years > 0, iv.days > 0 && t.YearDay() == 1:
-		return t.Format("2006")
+		layout, isDate = "2006", true
 	case iv.months > 0:
-		return t.Format("2006-01")
+		layout, isDate = "2006-01", true
 	case iv.days > 0, midnight:
-		return t.Format("Jan 2")
+		layout, isDate = "Jan 2", true
 	case iv.seconds < 60:
-		return t.Format("15:04:05")
+		layout = "15:04:05"
 	}
-	return t.Format("15:04")
+	return timeTick{t.Unix(), t.Format(layout), isDate}
 }
