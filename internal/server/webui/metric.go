@@ -269,52 +269,25 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	if err := ui.catchUp(ctx, v, form); err != nil {
 		return err
 	}
-	began, now := time.Now(), ui.Reader.Now()
-	ui.splitNodeLists(ctx, form)
-	v.Begin, v.End = reformatTimeInZone(v.Begin, now, v.zone), reformatTimeInZone(v.End, now, v.zone)
-	parsed, err := api.QueryFromProto(queryFromForm(form), now)
+	began := time.Now()
+	sel, err := ui.fillSelection(ctx, v, form)
 	if err != nil {
 		return err
 	}
-	v.Name = parsed.Metric.Name()
-	v.Warnings = ui.Reader.Warnings(ctx, v.Name)
-
-	if v.statistic, err = parseStatistic(form); err != nil {
-		return err
-	}
-	if err := checkEqualSteps(parsed); err != nil {
-		return err
-	}
-	span, err := parsed.Span.At(now)
-	if err != nil {
-		return err
-	}
-	marked, err := parseMarkedSpan(form, now, v.zone)
-	if err != nil {
-		return err
-	}
-
-	// An empty window has no result that would carry the warnings.
-	nodes, err := ui.Reader.CheckNodes(ctx, parsed, false)
-	if err != nil {
-		return err
-	}
-	v.Unmatched = nodes.Unmatched
-	v.Warnings = slices.Concat(v.Warnings, nodes.Warnings)
 
 	g, err := ui.queryGraphs(ctx, form, true)
-	v.Expiry = display.ExpiryWarnings(parsed.Metric, g.expiredBefore)
+	v.Expiry = display.ExpiryWarnings(sel.metric, g.expiredBefore)
 	isEmpty := connect.CodeOf(ui.Errors.Map(err)) == connect.CodeNotFound
 	if connect.CodeOf(err) == connect.CodeNotFound {
-		v.Warnings = append(v.Warnings, hint.WarnOfUnsentValues(span, now)...)
+		v.Warnings = append(v.Warnings, hint.WarnOfUnsentValues(sel.span, sel.now)...)
 	}
 
 	// A mark outside the graph goes, before any link can repeat it.
 	var m mark
-	shown := span
+	shown := sel.span
 	if err == nil {
-		m, err = ui.placeMark(ctx, form, marked, g)
-		if span.From == window.MinTime {
+		m, err = ui.placeMark(ctx, form, sel.marked, g)
+		if sel.span.From == window.MinTime {
 			shown = g.series.Span
 		}
 	}
@@ -323,9 +296,9 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 	}
 
 	// These lead away from an error too.
-	v.Filters, v.constantLabels = ui.buildFilterMenus(ctx, form, span, v.filterMenuSearch)
+	v.Filters, v.constantLabels = ui.buildFilterMenus(ctx, form, sel.span, v.filterMenuSearch)
 	if shown.From != window.MinTime {
-		v.PanAndZoom = panAndZoomLinks(form, shown, m.span, now.Unix())
+		v.PanAndZoom = panAndZoomLinks(form, shown, m.span, sel.now.Unix())
 	}
 	if err != nil {
 		return err
@@ -338,15 +311,10 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 		v.CycleProblem = messageOf(g.cycleErr)
 	}
 
-	explained := form
-	isChosen := v.Graph != "" || v.statistic != medianStatistic
-	if isChosen && !v.statistic.isRate {
-		explained = withParams(form, "quantile", fmt.Sprint(v.statistic.q))
-	}
 	if m.hasValues {
-		v.Explain = offerExplanation(explained, shown, m.span)
+		v.Explain = offerExplanation(v.withExplainedQuantile(form), shown, m.span)
 	} else {
-		v.Explain = offerExplanation(explained, span, window.Span{})
+		v.Explain = offerExplanation(v.withExplainedQuantile(form), sel.span, window.Span{})
 	}
 
 	if err := ui.fillTables(ctx, v, form, g, m.tableQuery(form), compare); err != nil {
@@ -362,6 +330,60 @@ func (ui *UI) fillMetricView(ctx context.Context, v *metricView, form url.Values
 
 	v.throttleAutoRefresh(time.Since(began))
 	return nil
+}
+
+// metricSelection is the validated subject of a metric page.
+type metricSelection struct {
+	metric       window.Metric
+	now          time.Time
+	span, marked window.Span // marked is empty without a mark
+}
+
+// fillSelection validates the parameters of the metric page, and fills in the parts that need no query of values.
+func (ui *UI) fillSelection(ctx context.Context, v *metricView, form url.Values) (metricSelection, error) {
+	now := ui.Reader.Now()
+	ui.splitNodeLists(ctx, form)
+	v.Begin, v.End = reformatTimeInZone(v.Begin, now, v.zone), reformatTimeInZone(v.End, now, v.zone)
+	parsed, err := api.QueryFromProto(queryFromForm(form), now)
+	if err != nil {
+		return metricSelection{}, err
+	}
+	v.Name = parsed.Metric.Name()
+	v.Warnings = ui.Reader.Warnings(ctx, v.Name)
+
+	if v.statistic, err = parseStatistic(form); err != nil {
+		return metricSelection{}, err
+	}
+	if err := checkEqualSteps(parsed); err != nil {
+		return metricSelection{}, err
+	}
+	span, err := parsed.Span.At(now)
+	if err != nil {
+		return metricSelection{}, err
+	}
+	marked, err := parseMarkedSpan(form, now, v.zone)
+	if err != nil {
+		return metricSelection{}, err
+	}
+
+	// An empty window has no result that would carry the warnings.
+	nodes, err := ui.Reader.CheckNodes(ctx, parsed, false)
+	if err != nil {
+		return metricSelection{}, err
+	}
+	v.Unmatched = nodes.Unmatched
+	v.Warnings = slices.Concat(v.Warnings, nodes.Warnings)
+
+	return metricSelection{metric: parsed.Metric, now: now, span: span, marked: marked}, nil
+}
+
+// withExplainedQuantile returns form with the quantile that the user has chosen, if any.
+func (v *metricView) withExplainedQuantile(form url.Values) url.Values {
+	isChosen := v.Graph != "" || v.statistic != medianStatistic
+	if !isChosen || v.statistic.isRate {
+		return form
+	}
+	return withParams(form, "quantile", fmt.Sprint(v.statistic.q))
 }
 
 // fillTables fills in the groups of tableQuery, and its summary unless the values have different units.
