@@ -74,12 +74,23 @@ func (t *Table) addPart(r *row, s *outcome.Summary, requests uint64, now time.Ti
 	p.lastAt = now
 }
 
-// withoutPort removes the port from a source such as "otlp from 10.0.0.7:4711", because each connection of a client
-// has its own. An address from a proxy has none.
+// sourceSeparator divides a source such as "otlp from 10.0.0.7:4711", which stands for the node of a rejected request.
+const sourceSeparator = " from "
+
+func joinSource(protocol, client string) string { return protocol + sourceSeparator + client }
+
+// SplitSource returns the parts of the node of a rejected request. For any other node, client is empty.
+func SplitSource(source string) (protocol, client string) {
+	protocol, client, _ = strings.Cut(source, sourceSeparator)
+	return protocol, client
+}
+
+// withoutPort removes the port from a source, because each connection of a client has its own. An address from a
+// proxy has none.
 func withoutPort(source string) string {
-	protocol, client, _ := strings.Cut(source, " from ")
+	protocol, client := SplitSource(source)
 	if address, err := netip.ParseAddrPort(client); err == nil {
-		return protocol + " from " + address.Addr().String()
+		return joinSource(protocol, address.Addr().String())
 	}
 	return source
 }

@@ -208,7 +208,7 @@ func (p *Reporter) addFailedWrite(rec *requestRejections, rejected intake.Reject
 		s.Reason.Effect = outcome.Suspect
 	}
 
-	s.Example.Node = rec.source.Protocol + " from " + rec.source.Client
+	s.Example.Node = joinSource(rec.source.Protocol, rec.source.Client)
 	p.Table.add("", s, &write)
 }
 

@@ -95,7 +95,7 @@ func trimHistogramSuffix(name string) string {
 
 // match also accepts the host in an instance such as web-1:9100, and in the client of a rejected request.
 func (p nodePattern) match(node string) bool {
-	_, client, _ := strings.Cut(node, " from ")
+	_, client := rejection.SplitSource(node)
 	for _, text := range []string{node, hostOf(node), client, hostOf(client)} {
 		if text != "" && (text == p.text || p.matcher != nil && p.matcher.Match(text)) {
 			return true
