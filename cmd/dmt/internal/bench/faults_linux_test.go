@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -37,7 +38,7 @@ listen dmt
 )
 
 // BenchmarkFaults makes one of three members fail. It reports the seconds until HTTP writes and reads succeed again,
-// and those of the slowest "dmt add" and "dmt query". It needs strace and haproxy.
+// those of the slowest "dmt add" and "dmt query", and how many of these commands failed. It needs strace and haproxy.
 func BenchmarkFaults(b *testing.B) {
 	for _, fault := range []string{"killed", "frozen", "hung-disk"} {
 		for _, role := range []string{"leader", "follower"} {
@@ -69,20 +70,23 @@ func (l processLab) measureFault(fault, role, path string) {
 	l.injectFault(victim, fault)
 	began := time.Now()
 
-	var writes, reads, adds, queries time.Duration
+	var writes, reads time.Duration
+	var adds, queries commandRuns
 	var probing sync.WaitGroup
 	probing.Go(func() {
 		writes = l.measureOutage(began, httpAddr, "AddValues", `{"metric":"m","node":"n","values":[1]}`)
 	})
 	probing.Go(func() { reads = l.measureOutage(began, httpAddr, "Query", `{"metric":"m"}`) })
-	probing.Go(func() { adds = l.measureSlowestCommand(add...) })
-	probing.Go(func() { queries = l.measureSlowestCommand("query", "m", "--addr", commandAddrs) })
+	probing.Go(func() { adds = l.runCommands(add...) })
+	probing.Go(func() { queries = l.runCommands("query", "m", "--addr", commandAddrs) })
 	probing.Wait()
 
 	l.ReportMetric(writes.Seconds(), "writes-s")
 	l.ReportMetric(reads.Seconds(), "reads-s")
-	l.ReportMetric(adds.Seconds(), "add-s")
-	l.ReportMetric(queries.Seconds(), "query-s")
+	l.ReportMetric(adds.slowest.Seconds(), "add-s")
+	l.ReportMetric(queries.slowest.Seconds(), "query-s")
+	l.ReportMetric(float64(adds.failedCount), "failed-adds")
+	l.ReportMetric(float64(queries.failedCount), "failed-queries")
 }
 
 func (l processLab) startHAProxy(members []string) (addr string) {
@@ -149,24 +153,32 @@ func (l processLab) measureOutage(began time.Time, addr, method, body string) ti
 	return slices.Min(succeededAt)
 }
 
-// measureSlowestCommand starts a command once a second, six times, and returns its longest duration. It only logs a
-// command that fails, because a proxy can send all its attempts to the failed member.
-func (l processLab) measureSlowestCommand(args ...string) time.Duration {
+// commandRuns summarises several runs of a command.
+type commandRuns struct {
+	slowest     time.Duration // including the runs that failed
+	failedCount int
+}
+
+// runCommands starts a command once a second, six times. A failure does not fail the benchmark, because a proxy can
+// send all attempts of a command to the failed member.
+func (l processLab) runCommands(args ...string) commandRuns {
 	ctx, cancel := context.WithTimeout(l.Context(), time.Minute)
 	defer cancel()
 
 	var durations [6]time.Duration
+	var failedCount atomic.Int32
 	var running sync.WaitGroup
 	for i := range durations {
 		running.Go(func() {
 			began := time.Now()
 			if err := runCommand(ctx, args...); err != nil {
 				l.Log(err)
+				failedCount.Add(1)
 			}
 			durations[i] = time.Since(began)
 		})
 		time.Sleep(time.Second)
 	}
 	running.Wait()
-	return slices.Max(durations[:])
+	return commandRuns{slices.Max(durations[:]), int(failedCount.Load())}
 }

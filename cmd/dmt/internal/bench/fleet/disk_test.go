@@ -102,7 +102,7 @@ func (l diskLoad) writeHistory(b *testing.B, path string, days int64) {
 	}
 	tiers := window.StandardTiers()
 	apply(storage.Entry{Kind: storage.KindInit, Cluster: &storage.Cluster{
-		ID: "0123456789abcdef0123456789abcdef", Precision: diskPrecision, Tiers: tiers, Format: storage.ClusterFormat8,
+		ID: "0123456789abcdef0123456789abcdef", Precision: diskPrecision, Tiers: tiers, Format: storage.LatestClusterFormat(),
 	}})
 
 	random := rand.New(rand.NewPCG(1, 1))
