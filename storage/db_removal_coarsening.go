@@ -7,6 +7,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -61,13 +62,66 @@ type coarseningFinder struct {
 	nodes    window.NodeMatcher
 }
 
+// probeGrowth is the factor by which each span that findTakenSpan queries is longer than the one before. With a smaller
+// value a long pause takes more queries, and with a larger one the last of them reads more label sets.
+const probeGrowth = 8
+
 // findTakenSpan returns the span from the first to the last value that the command takes within a span, whose node
 // rows have the given width.
 func (f *coarseningFinder) findTakenSpan(ctx context.Context, db *DB, within window.Span, width window.Width) (window.Span, error) {
 	if within.Empty() {
 		return window.Span{}, nil
 	}
+	enclosing, err := f.encloseTakenValues(ctx, db, within)
+	if err != nil || enclosing.Empty() {
+		return window.Span{}, err
+	}
 
+	// Without totals, a query reads every label set of its span. So the search begins at both ends, and usually stops there.
+	rest := enclosing.Outward(width)
+	var first, last window.Span
+	for seconds := int64(width); first.Empty() && !rest.Empty(); seconds *= probeGrowth {
+		probe := window.Span{From: rest.From, To: min(rest.From+seconds, rest.To)}
+		rest.From = probe.To
+		if first, err = f.queryTakenSpan(ctx, db, within.Intersect(probe), width); err != nil {
+			return window.Span{}, err
+		}
+	}
+	for seconds := int64(width); last.Empty() && !rest.Empty(); seconds *= probeGrowth {
+		probe := window.Span{From: max(rest.To-seconds, rest.From), To: rest.To}
+		rest.To = probe.From
+		if last, err = f.queryTakenSpan(ctx, db, within.Intersect(probe), width); err != nil {
+			return window.Span{}, err
+		}
+	}
+	return spanset.Enclosing(first, last), nil
+}
+
+// encloseTakenValues returns a part of a span that has all values which the command takes from it. It reads no rows.
+func (f *coarseningFinder) encloseTakenValues(ctx context.Context, db *DB, within window.Span) (enclosing window.Span, _ error) {
+	v, err := db.openSelectorView(ctx, f.selector, f.isRelease)
+	if errors.Is(err, window.ErrUnknownMetric) {
+		return window.Span{}, nil
+	}
+	if err != nil {
+		return window.Span{}, err
+	}
+	defer v.close()
+
+	nodes := v.selectNodes(f.nodes)
+	add := func(node uint32, values window.Span) {
+		if nodes.has(node) {
+			enclosing = spanset.Enclosing(enclosing, within.Intersect(values))
+		}
+	}
+	err = v.guard(func() error {
+		return v.eachOutline(within, func(o metricOutline) error { return o.eachValueSpan(ctx, add) })
+	})
+	return enclosing, err
+}
+
+// queryTakenSpan is findTakenSpan with a single query.
+func (f *coarseningFinder) queryTakenSpan(ctx context.Context, db *DB, within window.Span, width window.Width) (window.Span, error) {
 	// A step is one bucket, unless that would exceed the limit of a query.
 	bucketsPerStep := 1 + within.Seconds()/int64(width)/(window.MaxPoints/2)
 	q := window.Query{
@@ -127,23 +181,32 @@ func (f *coarseningFinder) examine(ctx context.Context, db *DB, taken window.Spa
 	}
 	defer v.close()
 
-	nodes := v.selectNodes(f.nodes)
-	examineMetric := func(m *metric) error {
-		row, err := v.metricRow(m)
-		if err != nil {
-			return err
-		}
-		var fine []window.Span
-		for _, s := range v.newRowGrid(fleetRows, row.LowResolutionSpans).tierSpans() {
+	findFineSpans := func(lowResolution []rows.LowResolutionSpan) (fine []window.Span) {
+		for _, s := range v.newRowGrid(fleetRows, lowResolution).tierSpans() {
 			if span := s.span.Intersect(taken); s.tier < tier && !span.Empty() {
 				fine = append(fine, span)
 			}
 		}
+		return fine
+	}
+	usualFine := findFineSpans(nil)
+
+	nodes := v.selectNodes(f.nodes)
+	inSelector := new(rows.NodeSet)
+	examineMetric := func(o metricOutline) error {
+		lowResolution, err := o.lowResolutionSpans()
+		if err != nil {
+			return err
+		}
+		fine := usualFine
+		if len(lowResolution) > 0 {
+			fine = findFineSpans(lowResolution)
+		}
 
 		// A metric that loses all its values for good no longer limits the resolution of the others.
-		isInSelector := f.selector.Match(m.nameWithLabels())
+		isInSelector := inSelector.Has(o.number)
 		losesFineValues, keepsValues := false, f.isQuarantine || f.isRelease
-		err = v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
+		err = o.eachValueSpan(ctx, func(node uint32, values window.Span) {
 			if isInSelector && quarantined == f.isRelease && nodes.has(node) {
 				losesFineValues = losesFineValues || spanset.Overlaps(fine, values)
 				keepsValues = keepsValues || f.Span.Intersect(values) != values
@@ -162,6 +225,30 @@ func (f *coarseningFinder) examine(ctx context.Context, db *DB, taken window.Spa
 		return err
 	}
 
-	_, err = wasFound(v.guard(func() error { return v.selection.selected.eachIn(taken, nil, forEachMetric(examineMetric)) }))
+	_, err = wasFound(v.guard(func() error {
+		if err := f.addSelectedMetrics(ctx, v, taken, quarantined, inSelector); err != nil {
+			return err
+		}
+		return v.eachOutline(taken, examineMetric)
+	}))
 	return found, err
+}
+
+// addSelectedMetrics adds the numbers of the selector's visible or quarantined metrics that may have values in a span.
+func (f *coarseningFinder) addSelectedMetrics(ctx context.Context, v *view, span window.Span, quarantined bool, numbers *rows.NodeSet) error {
+	prefix := ""
+	if quarantined {
+		prefix = rows.ShadowMark
+	}
+	r, err := v.readSelector(ctx, prefix, f.selector, seesAllMetrics)
+	if err != nil {
+		return err
+	}
+
+	return r.eachIn(span, nil, func(sets labelSets, positions *rows.NodeSet) error {
+		for position := range positions.All {
+			numbers.Add(sets.numberAt(position))
+		}
+		return nil
+	})
 }

@@ -11,16 +11,16 @@ import (
 func (v *view) hadValuesIn(ctx context.Context, nodes window.NodeMatcher, span window.Span) (bool, error) {
 	selected := v.selectNodes(nodes)
 	return wasFound(v.guard(func() error {
-		return v.selection.selected.eachIn(span, nil, forEachMetric(func(m *metric) error {
+		return v.eachOutline(span, func(o metricOutline) error {
 			isOlder := false
-			err := v.eachValueSpan(ctx, m, seriesChoice{scan: true}, func(node uint32, values window.Span) {
+			err := o.eachValueSpan(ctx, func(node uint32, values window.Span) {
 				isOlder = isOlder || values.Overlaps(span) && selected.has(node)
 			})
 			if isOlder && err == nil {
 				return errFound
 			}
 			return err
-		}))
+		})
 	}))
 }
 

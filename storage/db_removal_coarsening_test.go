@@ -1,0 +1,141 @@
+package storage
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// coarseningClock is a time at which three tiers of coarsenedTiers have the finest node rows of some fine fleet rows.
+const coarseningClock = 14400
+
+// newLateDB returns an empty DB at coarseningClock.
+func newLateDB(t *testing.T) coarsenedDB {
+	db := coarsenedDB{newClockDB(t, coarsenedTiers)}
+	db.apply(&Entry{Kind: KindFormat, Format: latestClusterFormat})
+	for clock := int64(600); clock <= coarseningClock; clock += 600 { // a jump would suspend expiry
+		db.tick(clock)
+	}
+	return db
+}
+
+// newSparseDB returns a DB with a few values of each label set, from one or two nodes. Some nodes have been deleted
+// or quarantined in a span, which can leave a low resolution.
+func newSparseDB(t *testing.T, r *rand.Rand) coarsenedDB {
+	db := newLateDB(t)
+	for labelSet := range 6 {
+		for _, node := range r.Perm(3)[:1+r.IntN(2)] {
+			reach := []int64{300, 7200, coarseningClock}[r.IntN(3)]
+			for range 1 + r.IntN(4) {
+				db.ingest(coarseningClock, fmt.Sprintf(`m{i="%d"}`, labelSet), fmt.Sprint("n", node), coarseningClock-10-r.Int64N(reach/10)*10)
+			}
+		}
+	}
+
+	for range r.IntN(3) {
+		db.apply(drawRemoval(r))
+		mustFlush(t, db.DB)
+	}
+	mustFlush(t, db.DB)
+	return db
+}
+
+func drawRemoval(r *rand.Rand) *Entry {
+	selector := []string{"m{*}", `m{i="0"}`, `m{i=~"1|2|3"}`}[r.IntN(3)]
+	nodes := [][]string{nil, {"n0"}, {"n1"}, {"n[12]"}}[r.IntN(4)]
+	span := allTime
+	if r.IntN(2) == 0 {
+		span.From = epoch.Unix() + r.Int64N(4)*3600
+	}
+
+	if r.IntN(3) == 0 {
+		return deletion(0, 0, selector, span, nodes...)
+	}
+	return quarantine(0, 0, r.IntN(3) == 0, selector, span, nodes...)
+}
+
+func mustFindCoarsening(t *testing.T, db *DB, e *Entry) []LostResolution {
+	t.Helper()
+	lost, err := db.FindCoarsening(ctx, e)
+	if err != nil {
+		t.Fatalf("FindCoarsening: %v", err)
+	}
+	return lost
+}
+
+func TestFindCoarsening_IsTheSameForArchivedMetrics(t *testing.T) {
+	t.Parallel()
+	r := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	lossCount := 0
+	for round := range 40 {
+		db := newSparseDB(t, r)
+		archived := mustOpen(t, streamTo(t, db.DB), manualFlush(t))
+		mustArchive(t, archived, always)
+
+		for range 20 {
+			e := drawRemoval(r)
+			want := mustFindCoarsening(t, db.DB, e)
+			if got := mustFindCoarsening(t, archived, e); !slices.Equal(got, want) {
+				t.Fatalf("round %d: %+v %+v loses %v in the archive, want %v", round, e.Deletion, e.Quarantine, got, want)
+			}
+			lossCount += len(want)
+		}
+	}
+	if lossCount == 0 {
+		t.Error("no command has lost any resolution")
+	}
+}
+
+// The search from both ends of a span finds the same values as one query of all of it, however long a node pauses.
+func TestFindTakenSpan_EqualsOneQuery(t *testing.T) {
+	t.Parallel()
+	r := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	for round := range 40 {
+		db := newSparseDB(t, r)
+		f := coarseningFinder{Deletion: &Deletion{Metric: "m{*}", Nodes: []string{fmt.Sprint("n", r.IntN(3))}}, selector: parseSelector("m{*}")}
+		f.nodes, _ = window.CompileNodes(f.Nodes) // a name is valid
+
+		for range 20 {
+			from := epoch.Unix() + 7200 + r.Int64N(11)*600
+			within := spanOf(from, min(from+(1+r.Int64N(12))*600, epoch.Unix()+coarseningClock))
+			want, wantErr := f.queryTakenSpan(ctx, db.DB, within, 600)
+			if got, err := f.findTakenSpan(ctx, db.DB, within, 600); got != want || err != nil || wantErr != nil {
+				t.Fatalf("round %d: findTakenSpan(%v) = %v, %v, want %v, %v", round, within, got, err, want, wantErr)
+			}
+		}
+	}
+}
+
+// The checks before a command must end within its timeout, even with millions of past label sets. To read the
+// record of one allocates, but its entry in the index does not.
+func TestRemovalChecks_ReadFewArchivedRecords(t *testing.T) {
+	const labelSets = 7200
+	db := newLateDB(t)
+	var deltas []Delta
+	for i := range int64(labelSets) {
+		deltas = append(deltas, newDelta(fmt.Sprintf(`m{pod="%d"}`, i), fmt.Sprint("n", i%5), epoch.Unix()+7200+i/10*10, i))
+	}
+	clockMs := epoch.UnixMilli() + coarseningClock*1000
+	db.apply(batches(0, clockMs, batch(1, db.index, clockMs, deltas...)))
+	mustFlush(t, db.DB)
+	archived := mustOpen(t, streamTo(t, db.DB), manualFlush(t))
+	mustArchive(t, archived, always)
+
+	// Each label set loses all its values, so no early result ends the search.
+	e := deletion(0, 0, "m{*}", spanOf(epoch.Unix(), epoch.Unix()+coarseningClock-600), "n[01]")
+	allocations := testing.AllocsPerRun(1, func() {
+		if lost := mustFindCoarsening(t, archived, e); len(lost) > 0 {
+			t.Errorf("FindCoarsening = %v, want no loss", lost)
+		}
+		if isOlder, err := archived.Older(ctx, &Deletion{Metric: "m{*}", Nodes: []string{"other"}}, allTime); isOlder || err != nil {
+			t.Errorf("Older of an unknown node = %v, %v, want false", isOlder, err)
+		}
+	})
+	if allocations > 4*labelSets {
+		t.Errorf("the checks allocate %.0f times for %d label sets, want at most 4 times for each", allocations, labelSets)
+	}
+}
