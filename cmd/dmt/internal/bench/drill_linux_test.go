@@ -140,7 +140,7 @@ func (d *drill) repair() {
 	all := d.fleet.Name + "{*}"
 
 	node := d.nodeOfPastPod(1)
-	hidden := d.remove("quarantine, one node", 1, node, "quarantine", all, "--node", node)
+	hidden := d.remove("quarantine, one node", 1, node, "quarantine", all, "--node", node, "--allow-coarsening")
 	d.release("release, one node", 1, hidden, all, "--node", node)
 
 	d.remove("delete, one pod", 2, d.nodeOfPastPod(2), "delete", d.selectorOfPastPod(2))
@@ -149,7 +149,7 @@ func (d *drill) repair() {
 	d.remove("delete, service", 4, "*", "delete", d.selectorOf(4))
 
 	const someAddresses, otherAddresses = "*10.255.16[0-6].*", "*10.255.17[0-6].*"
-	hidden = d.remove("quarantine, node pattern", 5, someAddresses, "quarantine", all, "--node", someAddresses)
+	hidden = d.remove("quarantine, node pattern", 5, someAddresses, "quarantine", all, "--node", someAddresses, "--allow-coarsening")
 	d.release("release, node pattern", 5, hidden, all, "--node", someAddresses)
 	d.remove("delete, node pattern", 6, otherAddresses, "delete", all, "--node", otherAddresses)
 }
@@ -230,7 +230,7 @@ func (d *drill) remove(step string, service int, nodes string, args ...string) (
 
 func (d *drill) release(step string, service int, hidden int64, args ...string) {
 	if !d.skipped.MatchString(step) {
-		d.change(step, service, hidden, append([]string{"release"}, args...)...)
+		d.change(step, service, hidden, append([]string{"release", "--allow-coarsening"}, args...)...)
 	}
 }
 
