@@ -72,7 +72,9 @@ func (f *coarseningFinder) findTakenSpan(ctx context.Context, db *DB, within win
 	if within.Empty() {
 		return window.Span{}, nil
 	}
-	enclosing, err := f.encloseTakenValues(ctx, db, within)
+
+	// A command takes whole buckets, so a value just outside the span counts too.
+	enclosing, err := f.encloseTakenValues(ctx, db, within.Outward(width))
 	if err != nil || enclosing.Empty() {
 		return window.Span{}, err
 	}

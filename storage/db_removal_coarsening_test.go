@@ -100,8 +100,8 @@ func TestFindTakenSpan_EqualsOneQuery(t *testing.T) {
 		f.nodes, _ = window.CompileNodes(f.Nodes) // a name is valid
 
 		for range 20 {
-			from := epoch.Unix() + 7200 + r.Int64N(11)*600
-			within := spanOf(from, min(from+(1+r.Int64N(12))*600, epoch.Unix()+coarseningClock))
+			from := epoch.Unix() + 7200 + r.Int64N(110)*60 // a cutoff can split a bucket
+			within := spanOf(from, min(from+(1+r.Int64N(120))*60, epoch.Unix()+coarseningClock))
 			want, wantErr := f.queryTakenSpan(ctx, db.DB, within, 600)
 			if got, err := f.findTakenSpan(ctx, db.DB, within, 600); got != want || err != nil || wantErr != nil {
 				t.Fatalf("round %d: findTakenSpan(%v) = %v, %v, want %v, %v", round, within, got, err, want, wantErr)
