@@ -10,4 +10,4 @@ images:
   # Build docs/docker/Dockerfile, push it to your registry, and name it here.
   - name: dmt
     newName: registry.example.org/dmt
-    newTag: 0.11.0
+    newTag: 0.12.0

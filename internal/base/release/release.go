@@ -8,30 +8,33 @@ import (
 
 const (
 	// Current equals the first heading of the changelog, and names the packages.
-	Current = "0.11.0"
+	Current = "0.12.0"
 
 	// OldestPeer is the oldest release of a member or gateway that this one works with. An older one ignores fields
 	// that it does not know, and so can return a wrong result without an error.
-	OldestPeer = "0.10.1"
+	OldestPeer = "0.11.0"
 
-	// Header is the HTTP header in which a member or gateway states its release. Releases 0.10.1 and 0.10.2 do not
-	// send it, so a peer without it must be asked for its version.
+	// Header is the HTTP header in which a member or gateway states its release. A peer without it is too old.
 	Header = "Dmt-Release"
 )
 
 // TooOldError reports a member or gateway that is older than OldestPeer.
 type TooOldError struct {
 	Peer    string // such as "member a" or an address
-	Version string // as the peer has reported it
+	Version string // as the peer has reported it; empty if it has sent no Header
 }
 
 func (e *TooOldError) Error() string {
-	return fmt.Sprintf("%s runs version %.40q, but %s works only with %s or later: "+
+	cause := fmt.Sprintf("runs version %.40q", e.Version)
+	if e.Version == "" {
+		cause = "runs an old release, unless a proxy removes the header " + Header
+	}
+	return fmt.Sprintf("%s %s; %s works only with %s or later: "+
 		"stop all members and gateways of the older release, and start them with %s; see docs/upgrading.md",
-		e.Peer, e.Version, Current, OldestPeer, Current)
+		e.Peer, cause, Current, OldestPeer, Current)
 }
 
-// CheckPeer returns a *TooOldError unless version, such as "0.10.2+1218fc4c7a3e", is OldestPeer or later.
+// CheckPeer returns a *TooOldError unless version, such as "0.11.0+edfd3f51c7a3", is OldestPeer or later.
 // A version in another form is too old, because every later release reports that form.
 func CheckPeer(peer, version string) error {
 	if slices.Compare(parse(version), parse(OldestPeer)) < 0 {
