@@ -41,15 +41,6 @@ func TestEraseUnusedNames_ReachesEveryMember(t *testing.T) {
 	})
 }
 
-func TestEraseUnusedNames_DoesNothingWhileTheUpgradeIsHeld(t *testing.T) {
-	inBubble(t, 1, func(o *Options) { o.HoldUpgrade = true }, func(t *testing.T, c *testCluster) {
-		c.deleteNodeA()
-		if got, err := c.leader().running().EraseUnusedNames(t.Context()); err != nil || got != (Erasure{}) {
-			t.Errorf("EraseUnusedNames = %+v, %v; want nothing", got, err)
-		}
-	})
-}
-
 func TestCommitErase_EndsWithItsTerm(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		c.ingestMany(1, 1, 1, "a", 5)

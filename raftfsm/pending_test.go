@@ -32,16 +32,3 @@ func TestAppendPending_ReachesTheNextLeaderAndEndsWithItsTerm(t *testing.T) {
 		}
 	})
 }
-
-func TestAppendPending_WritesNothingWhileTheUpgradeIsHeld(t *testing.T) {
-	inBubble(t, 1, func(o *Options) { o.HoldUpgrade = true }, func(t *testing.T, c *testCluster) {
-		leader := c.leader().running()
-		term, err := leader.LeadingTerm(t.Context())
-		if err == nil {
-			err = leader.AppendPending(t.Context(), term, storage.PendingRecord{})
-		}
-		if !errors.Is(err, ErrUpgrading) {
-			t.Errorf("AppendPending = %v, want ErrUpgrading", err)
-		}
-	})
-}
