@@ -116,6 +116,18 @@ func NewMetric(name string, labels ...Label) (Metric, error) {
 	}
 }
 
+// ExactMetric is like NewMetric, but never changes a label value. It returns an error if ParseMetric would reject one.
+func ExactMetric(name string, labels ...Label) (Metric, error) {
+	if _, err := NewSelector(name, Equalities(labels...)...); err != nil {
+		return "", err
+	}
+	text, err := canonicalMetric(name, slices.Clone(labels))
+	if err != nil {
+		return "", err
+	}
+	return ParseMetric(string(text)) // a metric has lower limits than a selector
+}
+
 // truncateText cuts s to at most limit bytes, ending in an ellipsis if that fits.
 func truncateText(s string, limit int) string {
 	const mark = "…"
@@ -301,6 +313,14 @@ func nameLength(s string, colon bool) int {
 		}
 	}
 	return len(s)
+}
+
+// checkName validates the name of a label, or with colon that of a metric.
+func checkName(name string, colon bool) error {
+	if name == "" || nameLength(name, colon) != len(name) {
+		return inputErrorf("metric", ReasonBadMetric, "%.40q is not a valid name", name)
+	}
+	return nil
 }
 
 func trimLeadingBlanks(s string) string {
