@@ -156,8 +156,6 @@ func (s *Server) compactFiles(ctx context.Context) (erasure *dmtv1.Erasure, p ra
 	erased, err := s.eraseNames(ctx)
 	if err != nil {
 		p.Incomplete = fmt.Errorf("the leader has not erased them: %w", err)
-	}
-	if erased == nil {
 		p.State, err = s.raftNode.Compact(ctx)
 		return nil, p, err
 	}

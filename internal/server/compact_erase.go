@@ -11,8 +11,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/forward"
 	"github.com/distributed-median-tracker/dmt/internal/server/peer"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
-	"github.com/distributed-median-tracker/dmt/storage"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // maxErasureRestarts is how often an erasure may begin again after an error, such as a change of leader. More
@@ -27,16 +25,8 @@ type erasureRun struct {
 	err       error
 }
 
-// eraseNames makes the leader erase the unused names, and waits for the result. That is nil after an error, and
-// below cluster format 10. A new leader begins again.
+// eraseNames makes the leader erase the unused names, and waits for the result. A new leader begins again.
 func (s *Server) eraseNames(ctx context.Context) (*dmtv1.EraseNamesResponse, error) {
-	// A member that lags may not know the cluster's format yet.
-	if !s.raftNode.FormatEnabled(storage.ClusterFormat10) {
-		if err := s.raftNode.CatchUp(ctx, window.Linearizable); err != nil || !s.raftNode.FormatEnabled(storage.ClusterFormat10) {
-			return nil, err
-		}
-	}
-
 	req := &dmtv1.EraseNamesRequest{ClusterId: s.raftNode.ClusterID(), Id: rand.Uint64()}
 	askLeader := func(ctx context.Context, c *peer.Clients, req *dmtv1.EraseNamesRequest) (*dmtv1.EraseNamesResponse, error) {
 		return c.Peer.EraseNames(ctx, req)
@@ -99,8 +89,6 @@ func (s *Server) pollErasure(ctx context.Context, req *dmtv1.EraseNamesRequest) 
 		return new(dmtv1.EraseNamesResponse), nil
 	case run.err != nil:
 		return nil, run.err
-	case !run.result.Enabled:
-		return nil, fmt.Errorf("%w: the cluster format is being raised", raftfsm.ErrNoLeader)
 	}
 
 	kept := run.result.Kept

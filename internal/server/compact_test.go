@@ -396,20 +396,3 @@ func TestCompact_ReportsALaterSnapshot(t *testing.T) {
 		}
 	})
 }
-
-// The files of a cluster that holds its upgrade must stay those of the previous release.
-func TestCompact_KeepsTheLogBelowFormat10(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(t *testing.T) {
-		c := startCluster(t, 1, clustertest.Options{Raft: raftfsm.Options{HoldUpgrade: true}})
-		addSecret(t, c, "zq7k_name")
-		mustDelete(t, c, "zq7k_name")
-
-		if res := awaitCompaction(t, c, 0, 0); res.GetErasure() != nil || res.GetLog() != nil || res.GetIncomplete() != "" || res.GetBytesAfter() == 0 {
-			t.Errorf("Compact = %v, want only the sizes of the state file", res)
-		}
-		if done, err := c.Client().Compact(t.Context()); err != nil || !strings.Contains(done.Incomplete, "format 10") {
-			t.Errorf("Client.Compact = %+v, %v, want it incomplete for the format", done, err)
-		}
-	})
-}

@@ -5,9 +5,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
-	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -151,51 +149,5 @@ func TestHeldValues_OfAFirstPointCountAfterACrash(t *testing.T) {
 		send("old", 45*time.Second, 1)
 		time.Sleep(2 * time.Second)
 		d.wantCount(50)
-	})
-}
-
-// The leader has held values at format 9, and the format rises when the last member that holds the upgrade is removed.
-func TestHeldValues_GetTheirNamesWhenTheFormatRises(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(t *testing.T) {
-		must := func(err error) {
-			t.Helper()
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		start := func(o raftfsm.Options) *server.Server {
-			o.Dir, o.MinFreeDisk = t.TempDir(), -1
-			s, err := startServer(t, server.Options{Listen: "127.0.0.1:0", Raft: o})
-			must(err)
-			t.Cleanup(s.Kill)
-			must(s.WaitReady(t.Context()))
-			return s
-		}
-
-		holder := start(raftfsm.Options{ID: "holder", HoldUpgrade: true})
-		leader := start(raftfsm.Options{ID: "leader", Join: []string{holder.Addr()}})
-		waitFor(t.Context(), t, "the transfer", func() bool { return holder.Node().Transfer(t.Context(), "leader") == nil })
-
-		at := time.Now().Add(-time.Hour)
-		for _, total := range []uint64{1000, 1010, 51_010} {
-			at = at.Add(15 * time.Second)
-			point := fleetPoint{fleetMetric: fleetMetric{"native", "ok"}, start: time.Unix(0, 0), at: at, bins: fleetBins{total}}
-			if status, response := asNative(t, point).post(t, leader.Addr()); status/100 != 2 {
-				t.Fatalf("request = %d %q, want it accepted", status, response)
-			}
-		}
-
-		countNamed := func() int { return len(leader.Node().Store().HoldingStreams(stream.HoldsForSilence)) }
-		if n := countNamed(); n != 0 {
-			t.Errorf("%d checkpoints have names at format 9, want none", n)
-		}
-
-		must(leader.Node().Remove(t.Context(), "holder"))
-		waitFor(t.Context(), t, "format 10", func() bool { return leader.Node().FormatEnabled(storage.ClusterFormat10) })
-		time.Sleep(2 * time.Second)
-		if n := countNamed(); n != 1 {
-			t.Errorf("%d checkpoints have names at format 10, want 1", n)
-		}
 	})
 }

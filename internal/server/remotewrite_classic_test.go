@@ -12,9 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
-	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -123,63 +121,14 @@ func TestRemoteWrite_Version2(t *testing.T) {
 	})
 }
 
-// A leader has acknowledged part of a scrape at format 9. The format rises when the member that holds the upgrade is
-// removed, and the leader is then killed.
-func TestRemoteWrite_KeepsPendingScrapesWhenTheFormatRises(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(t *testing.T) {
-		must := func(err error) {
-			t.Helper()
-			if err != nil {
-				t.Fatal(err)
-			}
-		}
-		start := func(listen string, o raftfsm.Options) *server.Server {
-			o.MinFreeDisk = -1
-			s, err := startServer(t, server.Options{Listen: listen, Raft: o})
-			must(err)
-			t.Cleanup(s.Kill)
-			must(s.WaitReady(t.Context()))
-			return s
-		}
-		holder := start("127.0.0.1:0", raftfsm.Options{ID: "holder", Dir: t.TempDir(), HoldUpgrade: true})
-		options := raftfsm.Options{ID: "leader", Dir: t.TempDir(), Join: []string{holder.Addr()}}
-		leader := start("127.0.0.1:0", options)
-		waitFor(t.Context(), t, "the transfer", func() bool { return holder.Node().Transfer(t.Context(), "leader") == nil })
-
-		send := func(series [][]byte) {
-			if status, response := remoteWrite(t, leader.Addr(), writetest.Compressed(series...)); status != http.StatusNoContent {
-				t.Fatalf("write = %d %q, want 204", status, response)
-			}
-		}
-		p := startDualProcess(t)
-		send(writetest.Classic("lat", time.Now().Add(-time.Minute), p.snapshot(), "instance", "a"))
-		p.Observe(3)
-		last := writetest.Classic("lat", time.Now(), p.snapshot(), "instance", "a")
-		send(last[2:])
-
-		must(leader.Node().Remove(t.Context(), "holder"))
-		waitFor(t.Context(), t, "the first base", func() bool { return len(leader.Node().Store().PendingRecords()) > 0 })
-		leader.Kill()
-		leader = start(leader.Addr(), options)
-		send(last[:2])
-
-		time.Sleep(15 * time.Second)
-		if a, err := leader.Node().Query(t.Context(), window.Query{Metric: "lat"}); err != nil || a.Count() != 1 {
-			t.Errorf("Query(lat) = %d values, %v, want 1", a.Count(), err)
-		}
-	})
-}
-
 // The final scrape of a process is still pending when the leader steps down, and one shard delivers
-// its part only a second later. A cluster that holds the upgrade has no pending list, and must drain.
+// its part only a second later.
 func TestRemoteWrite_KeepsPendingScrapesWhenSteppingDown(t *testing.T) {
 	t.Parallel()
-	for _, how := range []string{"transfer", "remove", "shutdown", "held transfer", "held remove", "held shutdown"} {
+	for _, how := range []string{"transfer", "remove", "shutdown"} {
 		t.Run(how, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				how, isHeld := strings.CutPrefix(how, "held ")
-				c, p := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{HoldUpgrade: isHeld}}), startDualProcess(t)
+				c, p := startCluster(t, 3), startDualProcess(t)
 				leader, follower := c.Server(c.Leader()), c.Addr(c.Follower())
 				send := func(series [][]byte) {
 					if status, response := remoteWrite(t, follower, writetest.Compressed(series...)); status != http.StatusNoContent {

@@ -9,7 +9,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
-	"github.com/distributed-median-tracker/dmt/raftfsm"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -164,24 +163,6 @@ func TestSenders_ReportsRestartsThatWereHeld(t *testing.T) {
 			d.scrape(total, 0, 0)
 		}
 		d.want(160_000, "suspect:keeps_restarting:20000")
-	})
-}
-
-func TestTransfer_CommitsHeldJumpsWhileTheUpgradeIsHeld(t *testing.T) {
-	t.Parallel()
-	inBubble(t, func(t *testing.T) {
-		c := startCluster(t, 3, clustertest.Options{Raft: raftfsm.Options{HoldUpgrade: true}})
-		waitForStreamFormat(t, c.Server(c.Leader()))
-		d := doubtfulTarget{t, c, "native", asNative, time.Now().Add(-time.Hour)}
-		d.scrape(1000, 0, 0)
-		d.scrape(1010, 0, 0)
-		d.scrape(51_010, 0, 0)
-
-		if _, err := c.Client().Transfer(t.Context(), ""); err != nil {
-			t.Fatal(err)
-		}
-		time.Sleep(assemblyTime) // the members exchange their problems
-		d.want(50_010, "suspect:unexplained_jump:50000")
 	})
 }
 

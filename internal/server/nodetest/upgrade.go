@@ -35,7 +35,7 @@ func (m *lateMember) Heartbeat(context.Context, string) (raftfsm.Heartbeat, erro
 	if !m.isUp.Load() {
 		return raftfsm.Heartbeat{}, errDown
 	}
-	formats := map[string]uint32{"cluster_format": uint32(storage.ClusterFormat9)}
+	formats := map[string]uint32{"cluster_format": uint32(storage.LatestClusterFormat())}
 	return raftfsm.Heartbeat{ID: "late", UUID: uuid, WallMs: time.Now().UnixMilli(), FreeDiskBytes: -1, Version: release.Current, Formats: formats}, nil
 }
 

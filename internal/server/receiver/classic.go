@@ -74,13 +74,8 @@ func (rc *Receiver) commitRemoteWrite(ctx context.Context, token string, points 
 	return err
 }
 
-// firstWaitingScrape implements stream.Session.FirstWaitingScrape. Before cluster format 10, such a
-// scrape is committed at once, as a provisional baseline.
+// firstWaitingScrape implements stream.Session.FirstWaitingScrape.
 func (rc *Receiver) firstWaitingScrape(ctx context.Context, source stream.Source) (at int64, replica uint64, _ error) {
-	if !rc.hasPendingList() {
-		return 0, 0, nil
-	}
-
 	session, err := rc.leadingSession(ctx)
 	if err != nil {
 		return 0, 0, err

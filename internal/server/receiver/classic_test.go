@@ -108,29 +108,6 @@ func TestClassic_ConcurrentShardsCountOnce(t *testing.T) {
 	})
 }
 
-func TestClassic_DrainCommitsAndThenRefusesAtFormat9(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		rc, upgradeToFormat9 := newUpgradingReceiver(t)
-		upgradeToFormat9()
-		h := rc.RemoteWriteHandler(remotewrite.Options{})
-		post := func(count float64, want int) {
-			t.Helper()
-			time.Sleep(time.Second)
-			if w := postRemoteWrite(t, h, messageTypeV1, infBucketSeries("a", time.Now(), count)); w.Code != want {
-				t.Errorf("POST(%v) = %d %s, want %d", count, w.Code, w.Body, want)
-			}
-		}
-		post(1, http.StatusNoContent)
-		post(4, http.StatusNoContent)
-		resume := rc.Drain(t.Context())
-		wantMetrics(t, rc, "dmt_ingest_values_total 3")
-		post(5, http.StatusServiceUnavailable)
-		resume()
-		post(6, http.StatusNoContent)
-		wantMetrics(t, rc, "dmt_ingest_values_total 5")
-	})
-}
-
 // One batch has the scrapes of two replicas, and the older scrape arrived last.
 func TestClassic_CommitsReplicasInTimeOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -3,7 +3,6 @@ package receiver
 import (
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
@@ -203,25 +202,5 @@ func TestFirstScrape_OfAnotherReplicaHoldsANewLabelSet(t *testing.T) {
 		scrape("y", "200", "500")
 		scrape("x", "200", "500")
 		s.wantCount(`lat{code="500"}`, window.Span{}, 5)
-	})
-}
-
-// Under --hold-upgrade, a leader of 0.10.2 may follow. It would count a held total of y at once, so y creates no stream.
-func TestFirstScrape_OfAnotherReplicaIsIgnoredDuringAnUpgrade(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &restartingServer{t: t, dir: t.TempDir(), holdsUpgrade: true}
-		s.restart()
-
-		at := time.Now().Add(-time.Minute)
-		s.send(nativeSeries(at, 9000, "__replica__", "x", "code", "200"))
-		s.send(nativeSeries(at.Add(7*time.Second), 5000, "__replica__", "y", "code", "500"))
-		s.send(nativeSeries(at.Add(22*time.Second), 5001, "__replica__", "y", "code", "500"))
-		if n := s.Node.Store().LiveStreams(); n != 1 {
-			t.Errorf("LiveStreams() = %d, want only that of x", n)
-		}
-
-		s.send(nativeSeries(at, 4999, "__replica__", "x", "code", "500"))
-		s.send(nativeSeries(at.Add(30*time.Second), 5002, "__replica__", "x", "code", "500"))
-		s.wantCount(`nat{code="500"}`, window.Span{}, 3)
 	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
@@ -12,7 +11,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -33,8 +31,6 @@ const (
 // when they are due, because a stream may send no further point. Losing the table never counts a
 // value twice, and adoptHeldValues refills it. The zero value is ready for use. It is safe for concurrent use.
 type heldPoints struct {
-	areNamed atomic.Bool // see Receiver.nameHeldValues
-
 	mu       sync.Mutex
 	byStream map[stream.Key]*heldPoint
 }
@@ -140,19 +136,6 @@ func (h *heldPoints) awaitsSibling(key stream.Key) bool {
 	return held != nil && held.awaits != nil
 }
 
-// namingRechecks returns a point for each entry that settles no step, and only writes its checkpoint again.
-func (h *heldPoints) namingRechecks() (rechecks []intake.Point) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-
-	for _, held := range h.byStream {
-		p := *held.recheck
-		p.At++
-		rechecks = append(rechecks, p)
-	}
-	return rechecks
-}
-
 // insert adds an entry for p and returns it, or nil if the table is full. The caller holds h.mu.
 func (h *heldPoints) insert(p *intake.Point) *heldPoint {
 	if len(h.byStream) >= maxHeldPoints {
@@ -184,9 +167,9 @@ func (h *heldPoints) remove(key stream.Key) heldPoint {
 	return *held
 }
 
-// dueRechecks returns a Recheck point for each jump that has waited for jumpTimeout, and for each
+// dueRechecks returns a Recheck point for each jump that has waited for stream.JumpTimeout, and for each
 // first point whose sibling has arrived. A point stays due until its recheck is committed.
-func (h *heldPoints) dueRechecks(jumpTimeout time.Duration, hasArrived func(stream.Sibling) bool) (rechecks []intake.Point) {
+func (h *heldPoints) dueRechecks(hasArrived func(stream.Sibling) bool) (rechecks []intake.Point) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 
@@ -194,7 +177,7 @@ func (h *heldPoints) dueRechecks(jumpTimeout time.Duration, hasArrived func(stre
 		switch age := time.Since(held.heldAt); {
 		case age > heldPointLifetime:
 			delete(h.byStream, key)
-		case held.awaitsSilence && age >= jumpTimeout, held.awaits != nil && hasArrived(*held.awaits):
+		case held.awaitsSilence && age >= stream.JumpTimeout, held.awaits != nil && hasArrived(*held.awaits):
 			rechecks = append(rechecks, *held.recheck)
 		}
 	}
@@ -212,8 +195,8 @@ func (rc *Receiver) runRecheckLoop(ctx context.Context) {
 			leadsSince, adoptedAt = time.Now(), time.Time{}
 		}
 
-		err := rc.commitRechecks(ctx, stream.JumpTimeout)
-		if err == nil && !leadsSince.IsZero() && rc.Node.FormatEnabled(storage.ClusterFormat10) && time.Since(adoptedAt) >= adoptionInterval {
+		err := rc.commitRechecks(ctx)
+		if err == nil && !leadsSince.IsZero() && time.Since(adoptedAt) >= adoptionInterval {
 			adoptedAt = time.Now()
 			err = rc.adoptHeldValues(ctx, time.Since(leadsSince))
 		}
@@ -224,8 +207,8 @@ func (rc *Receiver) runRecheckLoop(ctx context.Context) {
 }
 
 // commitRechecks settles the held points that are due, if this member leads.
-func (rc *Receiver) commitRechecks(ctx context.Context, jumpTimeout time.Duration) error {
-	rechecks := rc.heldPoints.dueRechecks(jumpTimeout, rc.monitor.HasArrived)
+func (rc *Receiver) commitRechecks(ctx context.Context) error {
+	rechecks := rc.heldPoints.dueRechecks(rc.monitor.HasArrived)
 	if !rc.Node.IsLeader() {
 		return nil
 	}

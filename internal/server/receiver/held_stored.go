@@ -12,8 +12,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// From cluster format 10 on, a checkpoint with held values names its series. So the leader also finds those of
-// earlier leaders, and a delete finds those that it selects.
+// A checkpoint with held values names its series. So the leader also finds those of earlier leaders, and a delete
+// finds those that it selects.
 
 // adoptionInterval is how often the leader looks for held values that heldPoints lacks. A longer one delays
 // their recheck. A shorter one scans the headers of all checkpoints more often.
@@ -62,17 +62,6 @@ func (rc *Receiver) eachHolder(ctx context.Context, keys []storage.MarkKey, fn f
 	return nil
 }
 
-// nameHeldValues adds the names to the checkpoints that this leader has written before cluster format 10.
-func (rc *Receiver) nameHeldValues(ctx context.Context) error {
-	if rc.heldPoints.areNamed.Load() {
-		return nil
-	}
-
-	err := rc.commitRecheckPoints(ctx, rc.heldPoints.namingRechecks())
-	rc.heldPoints.areNamed.Store(err == nil)
-	return err
-}
-
 // handOverJumps retracts the jumps that a former leader has listed, because the next one lists and settles them.
 func (rc *Receiver) handOverJumps() {
 	if rc.heldPoints.isEmpty() {
@@ -90,9 +79,6 @@ func (rc *Receiver) handOverJumps() {
 // commit whose result was lost, or of a full table. This member has led for the given time.
 func (rc *Receiver) adoptHeldValues(ctx context.Context, ledFor time.Duration) error {
 	if err := rc.Node.WaitLeading(ctx); err != nil {
-		return err
-	}
-	if err := rc.nameHeldValues(ctx); err != nil {
 		return err
 	}
 

@@ -23,7 +23,7 @@ func TestHeldPoints_JumpIsDueFromSilenceUntilItsOwnRecheck(t *testing.T) {
 		var h heldPoints
 		f := func(when string, want int) []intake.Point {
 			t.Helper()
-			due := h.dueRechecks(stream.JumpTimeout, func(stream.Sibling) bool { return false })
+			due := h.dueRechecks(func(stream.Sibling) bool { return false })
 			if len(due) != want {
 				t.Fatalf("%s, dueRechecks returns %d points, want %d", when, len(due), want)
 			}

@@ -67,7 +67,7 @@ func (rc *Receiver) recordLayouts(ctx context.Context, updates []*streamUpdate) 
 	for _, u := range updates {
 		for i := range u.points {
 			p, o := &u.points[i], &u.outcomes[i]
-			if !hasLayout(p) || p.Provisional || u.batch.Rejected() || o.rejection != nil || o.err != nil || rc.layouts.has(p) {
+			if !hasLayout(p) || u.batch.Rejected() || o.rejection != nil || o.err != nil || rc.layouts.has(p) {
 				continue
 			}
 			// Records do not expire, so only a metric that the limits have admitted gets one.

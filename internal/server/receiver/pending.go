@@ -33,9 +33,8 @@ type pendingList struct {
 	sessionLock chan struct{}
 	session     atomic.Pointer[assemblySession] // nil on a follower
 
-	numDrains atomic.Int32 // calls to Drain that are not resumed
-	syncs     chan pendingSync
-	closed    <-chan struct{}
+	syncs  chan pendingSync
+	closed <-chan struct{}
 }
 
 // assemblySession is the assembler of one leadership. A request of an earlier leadership keeps its own
@@ -57,8 +56,6 @@ type pendingSync struct {
 	result    chan error
 }
 
-func (rc *Receiver) hasPendingList() bool { return rc.Node.FormatEnabled(storage.ClusterFormat10) }
-
 // leadingSession returns the session of this leader, and restores it from the list if necessary.
 func (rc *Receiver) leadingSession(ctx context.Context) (*assemblySession, error) {
 	term, err := rc.Node.LeadingTerm(ctx)
@@ -79,16 +76,14 @@ func (rc *Receiver) leadingSession(ctx context.Context) (*assemblySession, error
 	switch s := rc.pending.session.Load(); {
 	case s != nil && s.term == term:
 		return s, nil
-	case s != nil && s.term > term, !rc.hasPendingList() && rc.pending.numDrains.Load() > 0:
+	case s != nil && s.term > term:
 		return nil, rpcerr.ErrNotLeader
 	}
-	rc.discardSession()
+	rc.pending.session.Store(nil)
 
-	s := &assemblySession{Assembler: assembly.Assembler{MaxBytes: rc.AssemblyBytes}, term: term, isListEmpty: true}
-	if rc.hasPendingList() {
-		if err := rc.restoreSession(ctx, s); err != nil {
-			return nil, err
-		}
+	s := &assemblySession{Assembler: assembly.Assembler{MaxBytes: rc.AssemblyBytes}, term: term}
+	if err := rc.restoreSession(ctx, s); err != nil {
+		return nil, err
 	}
 	rc.pending.session.Store(s)
 	return s, nil
@@ -127,24 +122,13 @@ func (rc *Receiver) endSession(ctx context.Context) {
 	}
 
 	if !rc.Node.IsLeader() {
-		rc.discardSession()
-	}
-}
-
-// discardSession needs the sessionLock.
-func (rc *Receiver) discardSession() {
-	if s := rc.pending.session.Swap(nil); s != nil {
-		rc.RecordOutcomes(s.LostScrapes())
+		rc.pending.session.Store(nil)
 	}
 }
 
 // syncPending returns once the list has all earlier changes of a session. With needsBase, it holds
-// nothing else. Before cluster format 10, syncPending does nothing.
+// nothing else.
 func (rc *Receiver) syncPending(ctx context.Context, s *assemblySession, needsBase bool) error {
-	if !rc.hasPendingList() {
-		return nil
-	}
-
 	request := pendingSync{s, needsBase, make(chan error, 1)}
 	for syncs := rc.pending.syncs; ; syncs = nil {
 		select {

@@ -33,9 +33,9 @@ type restartingServer struct {
 	handler http.Handler
 
 	// These settings apply from the next start.
-	holdsUpgrade, hasFullDisk bool
-	assemblyBytes             int
-	decoding                  remotewrite.Options
+	hasFullDisk   bool
+	assemblyBytes int
+	decoding      remotewrite.Options
 }
 
 // runRestartingServer calls test with a server that has the baseline 0 of the node a.
@@ -57,7 +57,7 @@ func (s *restartingServer) restart() {
 	}
 
 	node, f := nodetest.Open(s.t, func(o *raftfsm.Options) {
-		o.Dir, o.HoldUpgrade = s.dir, s.holdsUpgrade
+		o.Dir = s.dir
 		if s.hasFullDisk {
 			o.MinFreeDisk = 1 << 60
 		}
@@ -313,49 +313,6 @@ func TestPending_UnreadableRecordBlocksNoWrites(t *testing.T) {
 		s.restart()
 		s.send(classicParts("a", time.Now(), "+Inf=5"))
 		s.restart()
-		s.wantCount("lat", window.Span{}, 5)
-	})
-}
-
-// A session of format 9 has acknowledged a sample, and steps down just after the format has risen.
-func TestPending_DrainLogsTheSamplesOfFormat9(t *testing.T) {
-	runRestartingServer(t, func(t *testing.T, s *restartingServer) {
-		r, err := remotewrite.DecodeV1(writetest.Request(classicParts("a", time.Now(), "+Inf=5")...), remotewrite.Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		synctest.Wait()
-		session := &assemblySession{term: s.pending.session.Load().term, isListEmpty: true}
-		session.Finish(session.Add(r.Classic, assembly.Stored{}, time.Now()), true)
-		s.pending.session.Store(session)
-
-		began := time.Now()
-		s.Drain(t.Context())
-		if waited := time.Since(began); waited >= assemblyInterval {
-			t.Errorf("Drain has waited %v of fake time, want no wait for samples", waited)
-		}
-		s.restart()
-		s.wantCount("lat", window.Span{}, 5)
-	})
-}
-
-// Without a list, the first scrape is a provisional baseline, and survives a kill.
-func TestPending_HeldUpgradeWritesNoRecord(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := &restartingServer{t: t, dir: t.TempDir(), holdsUpgrade: true}
-		s.restart()
-		s.send(classicParts("a", time.Now(), "1=0 +Inf=2"))
-		time.Sleep(2 * assemblyInterval)
-		if list := s.listBytes(); len(list) > 0 {
-			t.Errorf("the list at format 9 is %x, want it empty", list)
-		}
-
-		s.restart()
-		resume := s.Drain(t.Context())
-		s.wantStatus(http.StatusServiceUnavailable, classicParts("a", time.Now(), "1=0 +Inf=7"))
-		resume()
-		s.send(classicParts("a", time.Now(), "1=0 +Inf=7"))
 		s.wantCount("lat", window.Span{}, 5)
 	})
 }

@@ -204,8 +204,6 @@ func (c *pointCommitter) prepareNextLogEntry(ctx context.Context) (prepared []*s
 	session.ScrapedUntil = c.receiver.monitor.ScrapedUntil
 	session.WasScraped = c.receiver.monitor.WasScraped
 	session.DownSince = c.receiver.monitor.DownSince
-	session.StoresSeries = c.receiver.Node.FormatEnabled(storage.ClusterFormat10)
-	session.MayHaveOldLeader = !session.StoresSeries
 	session.FirstWaitingScrape = func(s stream.Source) (int64, uint64, error) { return c.receiver.firstWaitingScrape(ctx, s) }
 	limits := entryLimits{&validator, c.receiver.Limiter.SpareValues()}
 	prepared = make([]*streamUpdate, 0, len(c.pendingUpdates))
@@ -291,8 +289,6 @@ func (c *pointCommitter) reportVerdict(p *intake.Point, o *pointOutcome) {
 		return // the Report has recorded a rejection
 	case o.verdict == stream.Baseline:
 		c.receiver.Metrics.ObserveBaseline(o.baselineCause)
-	case p.Provisional || o.completesBaseline:
-		return // a scrape has one outcome, although it is committed in several steps
 	}
 
 	reason, keepsRestarting := c.receiver.monitor.Observe(&p.Stream, &p.Point, o.observation)

@@ -82,7 +82,6 @@ func New(core *ingest.Ingester, cfg Config) *Receiver {
 	if rc.hasImportRules() {
 		rc.backgroundTasks.Go(func() { rc.runRetirementLoop(ctx) })
 	}
-	cfg.Node.BeforeStepDown(rc.Drain)
 	cfg.Node.BeforeDelete(rc.prepareDelete)
 	return rc
 }

@@ -60,11 +60,10 @@ type pointOutcome struct {
 	isUnexplained   bool   // see stream.Confirmed
 
 	// These fields are copied from stream.Result.
-	observation       stream.Observation
-	completesBaseline bool
-	isHeld            bool
-	sideStream        int64
-	awaits            *stream.Sibling
+	observation stream.Observation
+	isHeld      bool
+	sideStream  int64
+	awaits      *stream.Sibling
 }
 
 // prepareBatch builds the batch for one stream. It compares the points with the stored checkpoint
@@ -137,7 +136,7 @@ func (u *streamUpdate) addPointResult(v *entryLimits, i int, r stream.Result) (b
 	p, o := u.points[i], &u.outcomes[i]
 	*o = pointOutcome{
 		verdict: r.Verdict, baselineCause: r.Baseline, err: r.Invalid, values: r.Omitted,
-		completesBaseline: r.CompletesBaseline, sideStream: r.SideStream, awaits: r.Awaits,
+		sideStream: r.SideStream, awaits: r.Awaits,
 		isHeld: r.IsHeld, observation: r.Observation(),
 	}
 	switch {

@@ -126,7 +126,7 @@ type Batch struct {
 	// SizeBytes is the estimated memory of the Assembler.
 	SizeBytes int
 	// HasBacklog is true if some input samples were not accepted, because too many scrapes are
-	// pending or the Assembler is draining. The sender must retry them later.
+	// pending. The sender must retry them later.
 	HasBacklog bool
 	// NeedsLog is true if the input may be acknowledged only after Finish, and after the records of
 	// a later call to TakeChanges or TakeBase are durable.
@@ -170,14 +170,11 @@ type Assembler struct {
 	newestScrapeAtByTarget map[targetID]int64
 	orphanSums             orphanSumCache
 	gaugeDeclaredAtByName  map[string]instant
-	numDrains              int  // calls to BeginDrain without EndDrain
-	isSealed               bool // see Seal
 	numAddCalls            uint64
 	epoch                  time.Time // origin of all instants
 
 	firstHistogramsBySource map[stream.Source]*histogram // see FirstWaitingScrape
 
-	isLogging         bool   // the caller acknowledges no sample before it is in the pending list
 	numBases          uint64 // calls to TakeBase
 	changedHistograms []*histogram
 	writer            pending.Writer
@@ -358,7 +355,7 @@ func (a *Assembler) Due(t time.Time) *Batch {
 func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTimeByTarget, now instant) (isInBatch bool) {
 	isGauge := a.isGauge(h)
 	for len(h.pendingScrapes) > 0 {
-		isOverdue := a.isSealed || len(h.pendingScrapes) > maxPendingScrapes || h.pendingScrapes[0].scrapedAt <= h.overdueUntil
+		isOverdue := len(h.pendingScrapes) > maxPendingScrapes || h.pendingScrapes[0].scrapedAt <= h.overdueUntil
 		event, ok := h.classifyOldestScrape(stalls, now, isOverdue)
 		if !ok {
 			break
@@ -367,9 +364,6 @@ func (a *Assembler) collectReadyScrapes(h *histogram, b *Batch, stalls stallTime
 			event = Gauge
 		}
 		h.resolveOldestScrape(event, b)
-	}
-	if !isGauge && !a.isLogging {
-		h.queueProvisionalBaseline()
 	}
 	a.recordFirstPoint(h)
 
@@ -395,7 +389,7 @@ func (a *Assembler) Finish(b *Batch, retry bool) {
 	for _, h := range b.histograms {
 		if !retry {
 			h.hasCommitted = true
-			h.hasCheckpoint = h.hasCheckpoint || !h.readyScrapes[h.numScrapesBeingCommitted-1].isProvisionalBaseline
+			h.hasCheckpoint = true
 			h.sameNameHistograms.hasCheckpoint = true
 			h.dropOldestScrapes(&h.readyScrapes, h.numScrapesBeingCommitted)
 			a.markIfTrimmed(h)

@@ -70,14 +70,10 @@ func withCheckpoint(l stream.Layout) Stored {
 	return Stored{streams: map[stream.Key]storedStream{labelSet(0).Stream.Key: s}}
 }
 
-// describe writes each point as scrape:[edges][counts]sum, except for provisional ones. A conflicting
-// point ends with "!".
+// describe writes each point as scrape:[edges][counts]sum. A conflicting point ends with "!".
 func describe(b *Batch) string {
 	var words []string
 	for _, p := range b.Points {
-		if p.Provisional {
-			continue
-		}
 		word := fmt.Sprint((p.At-scrapeTime(0))/(scrapeTime(1)-scrapeTime(0)), ":")
 		if p.End {
 			word += "end"
@@ -257,16 +253,6 @@ func TestAssembler_CommitsInOrderAndRetries(t *testing.T) {
 	f.send(2, "1=2 2=2 inf=2 sum=2", "")
 	f.Finish(failing, true)
 	f.wait(0, "1:[1 2][1 0 0]1 2:[1 2][2 0 0]2")
-
-	deposed := f.Add(samples(labelSet(0), 3, "1=2 2=2 inf=2 sum=2"), Stored{}, f.now)
-	f.send(4, "1=2", "")
-	f.send(5, "sum=2", "")
-	f.record(f.LostScrapes())
-	f.wantOutcomes(map[string]uint64{"leader_change": 1})
-	f.TakeBase()
-	f.record(f.LostScrapes())
-	f.wantOutcomes(nil)
-	f.Finish(deposed, true)
 }
 
 func TestAssembler_ReportsWhenALabelSetAppeared(t *testing.T) {
@@ -275,6 +261,7 @@ func TestAssembler_ReportsWhenALabelSetAppeared(t *testing.T) {
 		f.send(0, firstScrape, "")
 		f.commit(f.Add(samples(labelSet(1), 1, "1=1 inf=1"), Stored{}, f.now))
 		f.send(1, "1=1 inf=1", "")
+		f.commit(f.Due(noon.Add(quietPeriod))) // the new label set waits for its sibling's checkpoint
 		b := f.Due(noon.Add(quietPeriod))
 		if got := b.LastSampleAt[labelSet(0).Stream.Key]; got != scrapeTime(1) {
 			t.Errorf("the sibling's newest sample is at %d, want %d", got, scrapeTime(1))
@@ -299,26 +286,6 @@ func TestAssembler_InheritsNothingFromAnotherReplica(t *testing.T) {
 		f.commit(f.Add(in, withCheckpoint(stream.Layout{Replica: replica}), f.now))
 		if b := f.Due(noon.Add(quietPeriod)); len(b.Points) != 2 || b.Points[1].Appeared != want {
 			t.Errorf("with a checkpoint of replica %d: Due = %+v, want the second point to have appeared at %d", replica, b.Points, want)
-		}
-	}
-}
-
-func TestAssembler_ReleasesProvisionalBaselineImmediately(t *testing.T) {
-	f := newFixture(t)
-	for _, c := range []struct {
-		set, scrape int
-		text, want  string
-	}{{0, 0, "1=1", ""}, {0, 0, "inf=2", "[1 1]"}, {0, 0, "inf=2", ""}, {0, 0, "2=2", "[1 1 0]"}, {0, 1, "inf=2", ""}, {1, 1, "inf=2", ""}} {
-		b, got := f.Add(samples(labelSet(c.set), c.scrape, c.text), Stored{}, f.now), ""
-		for _, p := range b.Points {
-			got += fmt.Sprint(p.Explicit.Counts)
-			if !p.Provisional {
-				t.Errorf("Add(%+v) = %+v, want a provisional point", c, p)
-			}
-		}
-		f.commit(b)
-		if got != c.want {
-			t.Errorf("Add(%+v) has the counts %q", c, got)
 		}
 	}
 }
@@ -515,35 +482,6 @@ func TestAssembler_MarksSeriesWithEqualLabels(t *testing.T) {
 	f.wantOutcomes(map[string]uint64{"conflict": 2})
 }
 
-func TestAssembler_Drains(t *testing.T) {
-	f := settledFixture(t)
-	wantRefusal := func(k int, text string) {
-		t.Helper()
-		if b := f.Add(samples(labelSet(0), k, text), Stored{}, f.now); !b.HasBacklog || len(b.Points) > 0 {
-			t.Errorf("Add(scrape %d: %s) = %+v, want a refusal", k, text, b)
-		}
-	}
-	f.send(1, "1=1 inf=1", "")
-	f.send(2, "1=2 inf=2", "")
-	f.BeginDrain()
-	wantRefusal(3, "1=3 inf=3")
-	f.send(1, "2=1 sum=1", "1:[1 2][1 0 0]1")
-	if !f.AwaitsSamples(f.now) || f.AwaitsSamples(f.now.Add(quietPeriod)) || f.Seal() {
-		t.Error("scrape 2 must be awaited for the quiet period, and stay pending")
-	}
-	f.BeginDrain()
-	f.EndDrain()
-	wantRefusal(2, "2=2 sum=2")
-	f.wait(0, "2:[1][2 0]")
-	if !f.Seal() {
-		t.Error("Seal after the last commit = false, want true")
-	}
-	f.EndDrain() // the transfer has failed
-	f.send(2, "2=2 sum=2", "")
-	f.send(3, "1=3 inf=3", "")
-	f.send(3, "2=3 sum=3", "3:[1 2][3 0 0]3")
-}
-
 func TestAssembler_ForgetsLabelsWithTheirHistogram(t *testing.T) {
 	a, s := new(Assembler), labelSet(0)
 	for _, s.Labels = range []LabelsHash{{1}, {2}} {
@@ -562,7 +500,8 @@ func TestAssembler_ForgetsLabelsWithTheirHistogram(t *testing.T) {
 
 	in := samples(known, 1, "1=1 inf=1") // a request that was decoded earlier
 	unknown, _ := a.findUnknownSeries(in)
-	if b := a.Add(in, Stored{}, noon.Add(time.Hour)); len(unknown) != 1 || len(b.Points) != 1 {
+	a.Add(in, Stored{}, noon.Add(time.Hour))
+	if b := a.Due(noon.Add(time.Hour + quietPeriod)); len(unknown) != 1 || len(b.Points) != 1 {
 		t.Errorf("%d unknown streams and %d points, want one of each", len(unknown), len(b.Points))
 	}
 }

@@ -17,12 +17,11 @@ type loggedHistogram struct {
 
 // TakeBase returns records that describe all waiting scrapes, and replace all earlier records. The
 // caller must make the records of TakeBase and TakeChanges durable in order. After a failure, it
-// must continue with a base. The first call ends the provisional baselines.
+// must continue with a base.
 func (a *Assembler) TakeBase() [][]byte {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 
-	a.isLogging = true
 	a.numBases++
 	a.writer = pending.Writer{}
 	for h := a.busyHistograms.first; h != nil; h = h.next {
@@ -79,11 +78,11 @@ func (h *histogram) oldestScrapeAt() int64 {
 	return 0
 }
 
-// waitingScrapes yields the ready and pending scrapes in time order, without provisional copies.
+// waitingScrapes yields the ready and pending scrapes in time order.
 func (h *histogram) waitingScrapes(yield func(*scrape) bool) {
 	for _, scrapes := range [...][]*scrape{h.readyScrapes, h.pendingScrapes} {
 		for _, sc := range scrapes {
-			if !sc.isProvisionalBaseline && !yield(sc) {
+			if !yield(sc) {
 				return
 			}
 		}

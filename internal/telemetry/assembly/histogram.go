@@ -82,8 +82,7 @@ type histogram struct {
 	// edgesLearnedFromScrape is true once the expected bucket edges were taken from a scrape that
 	// was considered complete.
 	edgesLearnedFromScrape bool
-	// hasCheckpoint is true if the histogram's stream has a checkpoint. A provisional baseline,
-	// committed while the first scrape was still arriving, does not qualify.
+	// hasCheckpoint is true if the histogram's stream has a checkpoint.
 	hasCheckpoint bool
 	// hasCommitted is true after the first commit, which may decide about the first point of another replica.
 	hasCommitted bool
@@ -125,13 +124,6 @@ type scrape struct {
 	// firstArrivalAt is the wall-clock time at which the scrape's first sample arrived.
 	// quietPeriodStartedAt is the wall-clock time at which the wait for further samples last began.
 	firstArrivalAt, quietPeriodStartedAt instant
-
-	// numBaselineSamples is the number of samples in the last copy of this scrape that was queued
-	// as a provisional baseline. A new copy is queued only when more samples have arrived.
-	numBaselineSamples int
-	// isProvisionalBaseline marks a copy of a scrape that is still arriving. The copy can set the
-	// stream's baseline, but never adds values.
-	isProvisionalBaseline bool
 
 	isLogged        bool    // unchanged since it was last logged
 	isConflicting   bool    // see stream.Point.Conflicting
@@ -331,14 +323,11 @@ func (h *histogram) resolveOldestScrape(event Event, b *Batch) {
 		b.Events[event]++
 	}
 	if event == Complete || event == Partial {
-		h.queueForCommit(sc)
-	} else if sc.needsOutcome() {
+		h.readyScrapes = append(h.readyScrapes, sc)
+		h.scrapesBytes += sc.sizeBytes()
+	} else if sc.hasBuckets() { // stale markers, and the _sum and _count of a summary, have no outcome
 		b.Outcomes.Add(h.discardReason(event), h.describe(sc.scrapedAt))
 	}
-}
-
-func (h *histogram) queueForCommit(sc *scrape) {
-	h.readyScrapes, h.scrapesBytes = append(h.readyScrapes, sc), h.scrapesBytes+sc.sizeBytes()
 }
 
 // classifyOldestScrape decides the outcome of the oldest pending scrape: the event Complete, Partial
@@ -504,7 +493,7 @@ func (sc *scrape) validate(outcome Event) Event {
 
 // toPoint converts a scrape to a point of the histogram's stream.
 func (h *histogram) toPoint(sc *scrape) intake.Point {
-	p := stream.Point{At: sc.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, Provisional: sc.isProvisionalBaseline, End: sc.isEndMarker()}
+	p := stream.Point{At: sc.scrapedAt, Cumulative: true, Replica: h.Replica, Classic: true, End: sc.isEndMarker()}
 	if !p.End {
 		p.Start, p.Appeared, p.Explicit, p.Conflicting = sc.startedAt, h.earliestCreationTime(), sc.toExplicitBuckets(), sc.isConflicting
 	}

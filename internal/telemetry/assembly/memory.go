@@ -27,8 +27,6 @@ func (a *Assembler) maxBytes() int { return cmp.Or(a.MaxBytes, DefaultMaxBytes) 
 // catch up with it, which completes the pending scrapes and frees their memory.
 func (a *Assembler) admitsSample(h *histogram, at int64, startsScrape, isLagging bool) bool {
 	switch {
-	case a.isSealed:
-		return false
 	case !startsScrape:
 		return a.busyBytes < a.maxBytes() || h.hasRoomInScrape(at)
 	case h != nil && len(h.pendingScrapes) >= 2*maxPendingScrapes:
@@ -36,7 +34,7 @@ func (a *Assembler) admitsSample(h *histogram, at int64, startsScrape, isLagging
 	case isLagging:
 		return a.busyBytes < a.maxBytes()/8*7
 	}
-	return a.busyBytes < a.maxBytes()/8*5 && a.numDrains == 0
+	return a.busyBytes < a.maxBytes()/8*5
 }
 
 // hasRoomInScrape reports whether the memory for a sample at the given time is already allocated.

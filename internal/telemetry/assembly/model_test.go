@@ -115,7 +115,7 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 	for seed := range uint64(16) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := &fakeCluster{t: t, checkpoints: make(map[stream.Key][]byte)}
-		a := new(Assembler)
+		leader := c.elect(noon)
 		var shards [2][4]shard
 		var counts [sets][6]float64
 		var observed uint64
@@ -129,9 +129,9 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 				}
 				observed++
 			}
-			commit := func(b *Batch) {
+			commit := func(b *Batch) (isAcknowledged bool) {
 				for _, p := range b.Points {
-					if len(p.Explicit.Counts) != len(edges) && !p.Provisional {
+					if len(p.Explicit.Counts) != len(edges) {
 						t.Errorf("seed %d: a point at second %d has only the edges %v", seed, second, p.Explicit.Edges)
 					}
 				}
@@ -139,7 +139,11 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 				if !fails || random.IntN(2) == 0 {
 					c.commit(b, now)
 				}
-				a.Finish(b, fails)
+				leader.Finish(b, fails)
+				if !fails && b.NeedsLog {
+					leader.sync()
+				}
+				return !fails
 			}
 			for replica := range shards {
 				for set := 0; second%15 == 7*replica && set < sets && born[set] <= second; set++ {
@@ -156,9 +160,9 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 						continue
 					}
 					in := Input{Samples: slices.Clone(q.queue)}
-					commit(c.add(a, in, now))
-					// otherwise the response is lost, and the shard resends its queue
-					if !faults || random.IntN(5) > 0 {
+					isAcknowledged := commit(c.add(leader.Assembler, in, now))
+					// otherwise the response is an error or is lost, and the shard resends its queue
+					if isAcknowledged && (!faults || random.IntN(5) > 0) {
 						q.queue = nil
 					}
 					q.resumeAtSecond = second + 1 + random.IntN(5)
@@ -167,10 +171,11 @@ func TestAssembler_CountsEachValueOnceUnderFaults(t *testing.T) {
 					}
 				}
 			}
-			commit(a.Due(now))
+			commit(leader.Due(now))
+			leader.sync()
 			// a leader change, also during the first scrapes
 			if faults && random.IntN(150) == 0 || second == int(seed) {
-				a = new(Assembler)
+				leader = c.elect(now)
 			}
 		}
 		if c.counted != observed {
@@ -199,7 +204,7 @@ func TestAssembler_BackpressureKeepsEveryScrape(t *testing.T) {
 		committed, lastProgressAt := make(map[string]bool), noon
 		commit := func(b *Batch) {
 			for _, p := range b.Points {
-				if !p.Provisional && len(p.Explicit.Edges) == 5 && p.Explicit.Sum != nil {
+				if len(p.Explicit.Edges) == 5 && p.Explicit.Sum != nil {
 					committed[fmt.Sprint(p.Metric, p.At)], lastProgressAt = true, f.now
 				}
 			}

@@ -39,9 +39,6 @@ func (h *histogram) describe(at int64) outcome.Point {
 	return outcome.Point{Metric: h.Metric, Node: h.Node, At: at}
 }
 
-// needsOutcome is false for copies, stale markers, and the _sum and _count of a summary.
-func (sc *scrape) needsOutcome() bool { return !sc.isProvisionalBaseline && sc.hasBuckets() }
-
 func (s *Series) discardReason(event Event) outcome.Reason {
 	switch {
 	case event == Skipped:

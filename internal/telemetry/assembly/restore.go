@@ -6,9 +6,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/pending"
 )
 
-// Restore fills a new Assembler from the pending list, and ends the provisional baselines. It ignores
-// the memory limit, because the samples are acknowledged. All waits begin again at t, since no shard
-// could deliver during the election.
+// Restore fills a new Assembler from the pending list. It ignores the memory limit, because the samples
+// are acknowledged. All waits begin again at t, since no shard could deliver during the election.
 func (a *Assembler) Restore(list *pending.List, store Store, t time.Time) error {
 	listed := list.Histograms()
 	series := make([]*Series, len(listed))
@@ -22,7 +21,6 @@ func (a *Assembler) Restore(list *pending.List, store Store, t time.Time) error 
 
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.isLogging = true
 	now := a.toInstant(t)
 
 	// The effect of a sample depends on the first scrape of its set, so create all histograms first.

@@ -163,7 +163,7 @@ func (a *Assembler) recordScrape(h *histogram, at int64) {
 // checkpoint.
 func (a *Assembler) mustWaitForOlderHistogram(h *histogram, now instant) bool {
 	g := h.sameNameHistograms
-	if g.hasCheckpoint || a.isSealed || h.hasOverdueScrape() || now-h.readyScrapes[0].firstArrivalAt >= partialScrapeTimeout {
+	if g.hasCheckpoint || h.hasOverdueScrape() || now-h.readyScrapes[0].firstArrivalAt >= partialScrapeTimeout {
 		return false
 	}
 	return h.firstSampleAt > g.firstSampleAt

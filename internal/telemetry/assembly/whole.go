@@ -32,7 +32,7 @@ func (s *Series) AssembleWhole(samples []Sample) Whole {
 		return Whole{IsEnd: true}
 	case event == Complete:
 		return Whole{Histogram: sc.toExplicitBuckets()}
-	case sc.needsOutcome():
+	case sc.hasBuckets():
 		return Whole{Discarded: new(s.discardReason(event))}
 	}
 	return Whole{}

@@ -84,10 +84,6 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 		// counted a second time.
 		r.Verdict, r.Baseline = Baseline, Forgotten
 		return nil
-	case st.session.MayHaveOldLeader && sender.hasFirstPoint() && sender.mayBeFirstOfOtherReplica(p):
-		// An old leader would count the held values of this point without proof.
-		r.Verdict = Superseded
-		return nil
 	}
 	all, err := newHistogramWithLayout(&p)
 	if err != nil {
@@ -96,13 +92,6 @@ func (st *Stream) applyFirstPoint(p Point, r *Result) error {
 	isCountedInFull := all.isEmpty()
 	if !isCountedInFull && !p.Conflicting {
 		if isCountedInFull, r.Baseline, err = st.hasOnlyNewValues(p, all, sender, r); err != nil {
-			return err
-		}
-	}
-	if p.Provisional {
-		g := st.session.sameNameStreamsOf(st.id)
-		if err := g.load(st.session.store); err != nil || isCountedInFull && !all.isEmpty() || g.hasStreamIngestedBefore(p.At) {
-			r.Verdict, r.Awaits = Superseded, nil
 			return err
 		}
 	}

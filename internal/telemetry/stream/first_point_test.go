@@ -128,7 +128,6 @@ func TestFirstPoint_OfAnotherReplicaNeedsProof(t *testing.T) {
 	} {
 		for _, form := range []string{"native", "classic"} {
 			s := newFakeStore(t)
-			s.storesSeries = true
 			s.wasScraped = func(_ Source, from, to int64) bool { return from <= at(7) && at(7) < to }
 			s.apply(scrapedIdentity("a"), pointForms[form](0, 0, 100))
 
@@ -199,7 +198,6 @@ func TestFirstPoint_AwaitsAnOriginalThatHasLeftItsCounter(t *testing.T) {
 // Only the replica 2 sends a series. Its checkpoint must not keep the first point for ever.
 func TestFirstPoint_StopsWaitingForTheFirstReplica(t *testing.T) {
 	s := newFakeStore(t)
-	s.storesSeries = true
 	s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 100))
 
 	id := scrapedIdentity("b")

@@ -6,8 +6,8 @@ import (
 )
 
 // A checkpoint is stored under a hash, so normally only a point of its stream tells where its values belong. But
-// held values must count also if no further point arrives, and a delete must find them. So from cluster format 10
-// on, a checkpoint names its series for as long as it holds values, unless they are routine.
+// held values must count also if no further point arrives, and a delete must find them. So a checkpoint names its
+// series for as long as it holds values, unless they are routine. Those written before cluster format 10 have no names.
 
 // Holding is the event that the held values of a checkpoint wait for, if it names their series.
 type Holding uint8
@@ -43,7 +43,7 @@ func (r *decoder) readHeldSeries() heldSeries {
 	}
 }
 
-// NameSeries sets the series that receives the stream's values; see Session.StoresSeries.
+// NameSeries sets the series that receives the stream's values. A checkpoint with held values keeps its names.
 func (st *Stream) NameSeries(metric window.Metric, node string) {
 	st.series = heldSeries{metric, node, st.id.OwnsSeries}
 }

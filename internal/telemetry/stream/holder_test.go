@@ -40,7 +40,6 @@ func (s *fakeStore) recheckFromCheckpoint(key Key, want Holding) uint64 {
 
 func TestHolder_SettlesAJumpAndLeavesNoName(t *testing.T) {
 	s := newFakeStore(t)
-	s.storesSeries = true
 	s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
 
 	key := scrapedIdentity("a").Key
@@ -54,7 +53,6 @@ func TestHolder_SettlesAJumpAndLeavesNoName(t *testing.T) {
 
 func TestHolder_ConfirmsAFirstPointOnceItsSiblingArrives(t *testing.T) {
 	s := newFakeStore(t)
-	s.storesSeries = true
 	old, added := scrapedIdentity("404"), scrapedIdentity("504")
 	s.send(old, scrapedBy(1, 0, 1), "unknown_age")
 	s.send(added, scrapedBy(1, 45, 50), "ambiguous")
@@ -70,7 +68,6 @@ func TestHolder_ConfirmsAFirstPointOnceItsSiblingArrives(t *testing.T) {
 // Every stream of a new target holds its first point, so names there would cost each of them.
 func TestHolder_NamesAFirstPointUnlessItsSenderIsNew(t *testing.T) {
 	s := newFakeStore(t)
-	s.storesSeries = true
 	first, later := scrapedIdentity("404"), scrapedIdentity("504")
 	s.send(first, scrapedBy(1, 0, 1), "unknown_age")
 	s.send(first, scrapedBy(1, 15, 2), "1")
@@ -84,17 +81,23 @@ func TestHolder_NamesAFirstPointUnlessItsSenderIsNew(t *testing.T) {
 	}
 }
 
-func TestHolder_IsNotStoredBeforeFormat10(t *testing.T) {
-	s := newFakeStore(t)
+// A checkpoint from before cluster format 10 holds values without names. The stream's next point counts them.
+func TestHolder_WithoutNamesIsSettledByTheNextPoint(t *testing.T) {
+	s, id := newFakeStore(t), scrapedIdentity("a")
+	s.omitsSeries = true
 	s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
-	if checkpoint := s.values[scrapedIdentity("a").Key]; bytes.Contains(checkpoint, []byte(fakeNode)) {
-		t.Errorf("the checkpoint %q names its series", checkpoint)
+	if got := HoldingOf(s.values[id.Key]); got != HoldsNothing {
+		t.Fatalf("HoldingOf(%q) = %d, want no names", s.values[id.Key], got)
+	}
+
+	s.omitsSeries = false
+	if got := countedValues(s.apply(id, pointForms["native"](45, 5_900_200))); got != 900_100 {
+		t.Errorf("the next point counts %d values, want 900100", got)
 	}
 }
 
 func TestWithoutHeldValues_LeavesOnlyLaterValuesToCount(t *testing.T) {
 	s := newFakeStore(t)
-	s.storesSeries = true
 	s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
 
 	id := scrapedIdentity("a")

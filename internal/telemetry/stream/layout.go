@@ -18,8 +18,7 @@ const maxLayoutEdges = 256
 // newHistogramWithLayout returns the histogram of a cumulative point, with its layout if that is to be stored.
 func newHistogramWithLayout(p *Point) (histogram, error) {
 	h, err := newHistogram(*p)
-	// The edges of a provisional point are a random subset, which no other stream shares.
-	if p.Explicit != nil && !p.Provisional && len(p.Explicit.Edges) <= maxLayoutEdges {
+	if p.Explicit != nil && len(p.Explicit.Edges) <= maxLayoutEdges {
 		h.layout = p.Explicit.Edges
 	}
 	return h, err

@@ -128,7 +128,7 @@ func arrivalKey(k Key, replica uint64) uint64 { return binary.BigEndian.Uint64(k
 // RecordArrival records that the leader has received a point of a stream, and whether that is a plain
 // restart. It needs no checkpoint, so the streams of a request can be processed in any order afterwards.
 func (m *Monitor) RecordArrival(id *Identity, p *Point) {
-	if p.Recheck || p.Provisional || p.Conflicting {
+	if p.Recheck || p.Conflicting {
 		return
 	}
 	key := arrivalKey(id.Key, p.Replica)

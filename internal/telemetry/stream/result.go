@@ -24,8 +24,6 @@ type Result struct {
 	Omitted uint64
 	// FromZero is true if a cumulative point is counted in full, as after a restart.
 	FromZero bool
-	// CompletesBaseline is true if a provisional copy of the point has become the baseline.
-	CompletesBaseline bool
 	// SideStream is the argument for Identity.SideStream if the verdict is Concurrent.
 	SideStream int64
 

@@ -208,7 +208,6 @@ func TestSalvage_CountsHeldValuesOnce(t *testing.T) {
 	}
 	afterJump := func(points ...Point) []byte {
 		s := newFakeStore(t)
-		s.storesSeries = true
 		s.play("0:5000000=unknown_age 15:5000100=100 30:5900100=jump", pointForms["native"])
 		for _, p := range points {
 			s.apply(scrapedIdentity("a"), p)
@@ -234,7 +233,6 @@ func TestSalvage_CountsHeldValuesOnce(t *testing.T) {
 // The lost log has begun and settled a hold that the restored cluster has never had.
 func TestSalvage_CarriesHeldValuesWithoutTheirNames(t *testing.T) {
 	s, id := newFakeStore(t), scrapedIdentity("a")
-	s.storesSeries = true
 	s.play("0:5000000=unknown_age", pointForms["native"])
 	backup := s.values[id.Key]
 	s.play("15:5000100=100 30:5900100=jump", pointForms["native"])

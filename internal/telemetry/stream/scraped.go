@@ -76,9 +76,6 @@ func (s *scrapedState) process() processState {
 // must not be older than the checkpoint.
 func (s *scrapedState) applyPoint(c *comparison) (d decision, changed bool) {
 	p, all := c.point, c.histogram
-	if p.Provisional && (p.At != s.lastPointAt || all.totalCount() != s.lastHistogram.totalCount()) {
-		return decision{verdict: Superseded}, false
-	}
 	if p.Classic {
 		if move, wait := s.waitForNativePoint(c); wait {
 			return decision{move: move, verdict: Superseded}, true

@@ -160,26 +160,6 @@ func TestScraped_CountsASeriesCreatedAroundARestart(t *testing.T) {
 	}
 }
 
-func TestScraped_ProvisionalPointsAreOnlyBaselines(t *testing.T) {
-	provisional := func(p Point) Point {
-		p.Provisional = true
-		return p
-	}
-	s, id := newFakeStore(t), scrapedIdentity("x")
-	total := provisional(classicAt(0, 0, 0))
-	total.Explicit = &sketch.Explicit{Counts: []uint64{9}}
-	s.send(id, total, "unknown_age")
-	s.send(id, provisional(classicAt(0, 4, 5)), "repeated")
-	if got := LayoutOf(s.values[id.Key]).Edges; len(got) != 2 {
-		t.Errorf("the baseline has the edges %v, want 2 and 4", got)
-	}
-	s.send(id, provisional(classicAt(15, 5, 5)), "unheard")
-	s.send(id, classicAt(15, 5, 5), "1")
-
-	s.send(scrapedIdentity("young"), provisional(withStartTime(-5, classicAt(0, 1, 0))), "unheard")
-	s.send(scrapedIdentity("later"), provisional(classicAt(15, 2000, 0)), "unheard")
-}
-
 func TestScraped_ExtendedEncoding(t *testing.T) {
 	none, _ := newHistogram(Point{})
 	body := scrapedState{lastPointAt: 9, valuesIngestedSince: 5, activeReplicaHash: 1, startedAt: 3, waitingForNativeSince: 10, lastHistogram: none}.encode()

@@ -115,11 +115,6 @@ type Session struct {
 	// FirstWaitingScrape, if not nil, returns the time and replica of a source's oldest scrape that waits to create a
 	// checkpoint, or zeros. The replica 0 selects the one that has delivered first.
 	FirstWaitingScrape func(Source) (at int64, replica uint64, _ error)
-	// StoresSeries makes a checkpoint with held values keep the names from Stream.NameSeries. It needs cluster
-	// format 10.
-	StoresSeries bool
-	// MayHaveOldLeader is true below cluster format 10, when a member of an earlier release may read the checkpoints.
-	MayHaveOldLeader bool
 
 	store            Store
 	now              time.Time
@@ -418,7 +413,6 @@ func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
 	if d.verdict == Repeated && areDifferent(all.sum, c.last.lastHistogram.sum) {
 		r.otherSum = &summary{all.totalCount(), all.sum}
 	}
-	r.CompletesBaseline = p.Classic && d.verdict == Repeated && p.At == c.last.valuesIngestedSince
 	return err
 }
 
@@ -427,9 +421,7 @@ func (s *Session) subtractCheckpoint(sender uint64, p Point, r *Result) error {
 func (st *Stream) Change() (Change, error) {
 	s, state := st.session, st.state
 	old, oldEvidence, oldBody := splitCheckpoint(st.storedCheckpoint)
-	if s.StoresSeries {
-		state.evidence.series = st.series
-	}
+	state.evidence.series = st.series
 	evidence := state.evidence.appendTo(make([]byte, 0, 64))
 	// A checkpoint names no sender if the stream is new, or if it was written at cluster format 1.
 	isUnlinked := old.Sender == 0

@@ -24,7 +24,7 @@ type fakeStore struct {
 	downSince  func(Source, int64) int64
 	scrapes    map[Source]ScrapeTimes // the leader's memory
 
-	storesSeries bool
+	omitsSeries bool // write checkpoints as releases did before cluster format 10
 }
 
 // The series of all streams of a fakeStore.
@@ -65,7 +65,6 @@ func (s *fakeStore) session() *Session {
 	session.HasArrived = s.hasArrived
 	session.WasScraped = s.wasScraped
 	session.DownSince = s.downSince
-	session.StoresSeries = s.storesSeries
 	session.ScrapedUntil = func(source Source, t int64) int64 { return s.scrapes[source].ScrapedUntil(t) }
 	return session
 }
@@ -113,7 +112,9 @@ func (s *fakeStore) applyRequest(id Identity, points ...Point) ([]Result, error)
 	if err != nil {
 		return nil, fmt.Errorf("open: %w", err)
 	}
-	st.NameSeries(fakeMetric, fakeNode)
+	if !s.omitsSeries {
+		st.NameSeries(fakeMetric, fakeNode)
+	}
 
 	results := make([]Result, len(points))
 	for i, p := range points {

@@ -62,11 +62,6 @@ type Point struct {
 	// histogram may be delayed, skipped or lost.
 	Appeared int64
 
-	// Provisional marks an early copy of a classic histogram's point, made before all its buckets
-	// have arrived. Such a point never adds values. It sets or refines the baseline if it comes
-	// from the target's first scrape of the metric name, and is otherwise ignored.
-	Provisional bool
-
 	// Conflicting marks a classic histogram's point that may mix the samples of several series with
 	// equal labels. Such a point never adds values.
 	Conflicting bool

@@ -65,10 +65,10 @@ func TestWarmUp_CountsIfAnotherHistogramRestartsPlainly(t *testing.T) {
 }
 
 func TestMonitor_IncompleteScrapeIsNoRestart(t *testing.T) {
-	for _, p := range []Point{{}, {Provisional: true}, {Conflicting: true}} {
+	for _, p := range []Point{{}, {Conflicting: true}} {
 		var monitor Monitor
 		id := scrapedIdentity("a")
-		isComplete := !p.Provisional && !p.Conflicting
+		isComplete := !p.Conflicting
 		p.At, p.Cumulative, p.Replica = at(45), true, 1
 
 		monitor.RecordArrival(&id, new(equalValues(15, 5000)))
