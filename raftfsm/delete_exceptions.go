@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -41,8 +40,7 @@ type labelSetFinder struct {
 // findIdleException describes the first exception that does not work, or returns "".
 func (f *labelSetFinder) findIdleException(conditions []window.Condition, nodes []string) string {
 	// A command that takes nothing succeeds, so that it can be repeated.
-	texts := lists.Map(conditions, window.Condition.String)
-	if !f.exists(nodes, texts...) {
+	if !f.exists(nodes, conditions...) {
 		return ""
 	}
 
@@ -52,25 +50,25 @@ func (f *labelSetFinder) findIdleException(conditions []window.Condition, nodes 
 		}
 		for _, spared := range listSpared(c) {
 			if !f.exists(nil, spared) {
-				return fmt.Sprintf("%s spares nothing, because %s", c, f.explainAbsence(c.Label(), spared))
+				return fmt.Sprintf("%s spares nothing, because %s", c, f.explainAbsence(spared))
 			}
 		}
 
 		// Another service may use the label, while the selected one has another name for it.
-		labelled := slices.Clone(texts)
-		labelled[i] = c.Label() + `!=""`
+		labelled := slices.Clone(conditions)
+		labelled[i] = window.NewCondition(c.Label(), window.OpNotEqual, "")
 		if !f.exists(nodes, labelled...) {
 			return fmt.Sprintf("%s spares nothing, because none of the selected metrics has that label; %s has %s. Correct the label, or omit the condition",
 				c, f.name, translate.DescribeLabels(f.labels))
 		}
-		if twin := f.findUnderOtherLabel(conditions, nodes, c); twin != "" {
+		if twin, ok := f.findUnderOtherLabel(conditions, nodes, c); ok {
 			return fmt.Sprintf(`%s would not spare the label sets with %s. Add an exception for them, or any other condition on that label to take them`, c, twin)
 		}
 	}
 
 	for _, label := range translate.OverflowLabels {
-		marker := label + `="true"`
-		if !mentions(conditions, label) && slices.Contains(f.labels, label) && f.exists(nodes, append(texts, marker)...) {
+		marker := window.NewCondition(label, window.OpEqual, "true")
+		if !mentions(conditions, label) && slices.Contains(f.labels, label) && f.exists(nodes, append(conditions, marker)...) {
 			return fmt.Sprintf(`an exception cannot spare the values with %s, which have lost their labels. Add %s!="true" to keep them, or %[2]s=~".*" to take them`,
 				marker, label)
 		}
@@ -79,22 +77,22 @@ func (f *labelSetFinder) findIdleException(conditions []window.Condition, nodes 
 }
 
 // findUnderOtherLabel returns a condition for selected label sets that lack the label of an exception, but have a value
-// that it spares under another label. It returns "" if there are none.
-func (f *labelSetFinder) findUnderOtherLabel(conditions []window.Condition, nodes []string, exception window.Condition) string {
-	unlabelled := append(lists.Map(conditions, window.Condition.String), exception.Label()+`=""`)
-	if !strings.HasPrefix(exception.String(), exception.Label()+"!") || !f.exists(nodes, unlabelled...) {
-		return ""
+// that it spares under another label. It returns false if there are none.
+func (f *labelSetFinder) findUnderOtherLabel(conditions []window.Condition, nodes []string, exception window.Condition) (window.Condition, bool) {
+	unlabelled := append(slices.Clip(conditions), window.NewCondition(exception.Label(), window.OpEqual, ""))
+	if !exception.Operator().IsNegated() || !f.exists(nodes, unlabelled...) {
+		return window.Condition{}, false
 	}
 
 	for _, label := range f.labels {
 		for _, spared := range listSpared(exception) {
-			twin := label + strings.TrimPrefix(spared, exception.Label())
+			twin := window.NewCondition(label, spared.Operator(), spared.Value())
 			if !mentions(conditions, label) && f.exists(nodes, append(unlabelled, twin)...) {
-				return twin
+				return twin, true
 			}
 		}
 	}
-	return ""
+	return window.Condition{}, false
 }
 
 func mentions(conditions []window.Condition, label string) bool {
@@ -102,11 +100,11 @@ func mentions(conditions []window.Condition, label string) bool {
 }
 
 // exists reports whether a label set meets some conditions. If there are patterns of nodes, it must be on one of those.
-func (f *labelSetFinder) exists(nodes []string, conditions ...string) bool {
+func (f *labelSetFinder) exists(nodes []string, conditions ...window.Condition) bool {
 	if f.err != nil {
 		return false
 	}
-	sel, err := window.ParseSelector(f.name + "{" + strings.Join(conditions, ",") + ",*}")
+	sel, err := window.NewSelector(f.name, conditions...)
 	if err != nil {
 		f.err = err
 		return false
@@ -129,8 +127,8 @@ func (f *labelSetFinder) exists(nodes []string, conditions ...string) bool {
 }
 
 // explainAbsence returns the cause and the remedy if no label set meets a condition on a label.
-func (f *labelSetFinder) explainAbsence(label, condition string) string {
-	switch {
+func (f *labelSetFinder) explainAbsence(condition window.Condition) string {
+	switch label := condition.Label(); {
 	case slices.Contains(f.labels, label) || slices.Contains(f.labels, window.ResourcePrefix+label):
 		return fmt.Sprintf("no label set of %s has %s. Correct that value, or select the values to take with = or =~", f.name, condition)
 	case translate.IsNodeLabel(label):
@@ -142,31 +140,22 @@ func (f *labelSetFinder) explainAbsence(label, condition string) string {
 // isException reports whether a condition selects values that it does not name. The conditions that ask only whether
 // the label is present, and the one that matches everything, are explicit.
 func isException(c window.Condition) bool {
-	switch test := strings.TrimPrefix(c.String(), c.Label()); test {
-	case `=""`, `=~""`, `!=""`, `!~""`, `!~".+"`, `=~".*"`:
+	op, value := c.Operator(), c.Value()
+	if value == "" || op == window.OpNotMatch && value == ".+" || op == window.OpMatch && value == ".*" {
 		return false
-	default:
-		return strings.HasPrefix(test, "!") || c.Match("")
 	}
+	return op.IsNegated() || c.Match("")
 }
 
 // listSpared returns conditions for the values that an exception spares, one for each alternative of a plain list.
-func listSpared(c window.Condition) (conditions []string) {
-	test := strings.TrimPrefix(c.String(), c.Label())
-	operator, quoted := test[:2], test[2:]
-
-	switch {
-	case operator == "!=":
-		return []string{c.Label() + "=" + quoted}
-	case operator == "=~":
-		return []string{c.Label() + "!~" + quoted}
-	case strings.ContainsAny(quoted, `()[\`):
-		return []string{c.Label() + "=~" + quoted}
+func listSpared(c window.Condition) (conditions []window.Condition) {
+	if c.Operator() != window.OpNotMatch || strings.ContainsAny(c.Value(), "()[\\\"\n") {
+		return []window.Condition{c.Negate()}
 	}
 
-	for alternative := range strings.SplitSeq(strings.Trim(quoted, `"`), "|") {
+	for alternative := range strings.SplitSeq(c.Value(), "|") {
 		if alternative != "" {
-			conditions = append(conditions, c.Label()+`=~"`+alternative+`"`)
+			conditions = append(conditions, window.NewCondition(c.Label(), window.OpMatch, alternative))
 		}
 	}
 	return conditions

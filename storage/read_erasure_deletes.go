@@ -57,12 +57,7 @@ func newDeleteIndex(history deleteHistory) deleteIndex {
 
 func (x deleteIndex) add(d *deletesOfSelector) {
 	values := []string{""}
-	if metric, isClosed := d.selector.Metric(); isClosed {
-		for _, l := range metric.Labels() {
-			values = append(values, l.Value)
-		}
-	}
-	for _, c := range d.selector.Conditions() {
+	for _, c := range d.selector.Open().Conditions() {
 		if value, ok := c.Equals(); ok {
 			values = append(values, value)
 		}

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
-	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -67,14 +66,13 @@ func (f *erasedFamily) isLabelGone(label string) bool {
 
 // matchesErasedValue reports whether a condition has a regular expression that matches an erased label value.
 func (f *erasedFamily) matchesErasedValue(c window.Condition) bool {
-	parts := match.FromSelector(c)
-	if parts.Pattern == "" {
+	if !c.Operator().IsRegexp() || c.Value() == "" {
 		return false
 	}
 
 	for text := range f.labelSets {
 		value := valueOrEmpty(selectableLabels(text), c.Label())
-		if value != "" && c.Match(value) != parts.Negated {
+		if value != "" && c.Match(value) != c.Operator().IsNegated() {
 			return true
 		}
 	}

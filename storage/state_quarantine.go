@@ -267,7 +267,7 @@ func (sc *ruleScope) mayViolate(c window.Condition) bool {
 	if value, ok := sc.fixedValue(c.Label()); ok {
 		return !c.Match(value)
 	}
-	return !slices.ContainsFunc(sc.selector.Conditions(), func(o window.Condition) bool { return o.String() == c.String() })
+	return !slices.ContainsFunc(sc.selector.Conditions(), func(o window.Condition) bool { return o.Compare(c) == 0 })
 }
 
 // contradicts reports whether it is certain that no metric of the rule meets c.

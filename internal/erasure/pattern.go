@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -46,22 +45,21 @@ func HideInSelector(selector string) (string, Words) {
 	}
 
 	h := hider{original: selector}
-	var conditions []string
-	for _, c := range sel.Conditions() {
-		switch parts := match.FromSelector(c); {
-		case parts.Pattern == "":
-			conditions = append(conditions, c.String())
-		case parts.Negated:
-			conditions = append(conditions, formatCondition(c.Label(), "!~", h.hideInRegexp(parts.Pattern)))
-		default:
-			conditions = append(conditions, formatCondition(c.Label(), "=~", h.hideInRegexp(parts.Pattern)))
+	conditions := sel.Conditions()
+	for i, c := range conditions {
+		if c.Operator().IsRegexp() {
+			conditions[i] = window.NewCondition(c.Label(), c.Operator(), h.hideInRegexp(c.Value()))
 		}
 	}
-
 	if len(h.words) == 0 {
 		return selector, nil
 	}
-	return joinSelector(sel.Name(), conditions), h.words
+
+	hidden, err := window.NewSelector(sel.Name(), conditions...)
+	if err != nil {
+		return sel.Name() + "{*}", h.words
+	}
+	return hidden.String(), h.words
 }
 
 // HideInNodes takes the words out of the node patterns that have a wildcard.

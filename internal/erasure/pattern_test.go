@@ -55,15 +55,15 @@ func TestHideInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 	somePattern := textOf("abc", "aBc", "ab", "c", "12", "ss", "ǅ", "-", `"`, ".", `\.`, `\\`, ".*", ".*", "|", "*", "?", "{0,2}", "{", "(abc|c)", "(?i)",
 		"[abc]", "[^]abc]", `\d`, `\x61`, `\141`, `\pL`, `\Q`, `\E`, `\b`, "\u3400")
 	rapid.Check(t, func(t *rapid.T) {
-		operator := rapid.SampledFrom([]string{"=~", "!~"}).Draw(t, "operator")
-		original, err := window.ParseSelector("m{" + formatCondition("a", operator, somePattern.Draw(t, "pattern")) + "}")
+		operator := rapid.SampledFrom([]window.Operator{window.OpMatch, window.OpNotMatch}).Draw(t, "operator")
+		original, err := window.NewSelector("m", window.NewCondition("a", operator, somePattern.Draw(t, "pattern")))
 		if err != nil {
 			return
 		}
 		hidden, words := HideInSelector(original.String())
 
 		for _, value := range rapid.SliceOfN(someValue, 20, 20).Draw(t, "values") {
-			m := window.Metric("m{" + formatCondition("a", "=", value) + "}")
+			m := window.Metric("m{" + window.NewCondition("a", window.OpEqual, value).String() + "}")
 			texts := make(Dictionary)
 			texts.AddMetric(m)
 			text, rest := words.RevealInSelector(hidden, texts)

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -69,13 +68,6 @@ func (d Dictionary) Knows(texts ...string) bool {
 	return false
 }
 
-var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
-
-// formatCondition returns a condition on a label, such as user!="a", in the syntax of a selector.
-func formatCondition(label, operator, value string) string {
-	return label + operator + `"` + valueEscaper.Replace(value) + `"`
-}
-
 // ReplaceInSelector returns a canonical selector after replace has been applied to its name, its label names without
 // the resource prefix, and the non-empty values of its operators = and !=. If the result exceeds the limits of a
 // selector, it selects the whole name instead.
@@ -96,34 +88,33 @@ func ReplaceInSelector(selector string, replace func(string) string) string {
 		return replace(value)
 	}
 
-	var conditions []string
-	if metric, isClosed := sel.Metric(); isClosed {
-		for _, l := range metric.Labels() {
-			conditions = append(conditions, formatCondition(replaceLabel(l.Name), "=", replaceValue(l.Value)))
-		}
-	} else {
-		for _, c := range sel.Conditions() {
-			label := replaceLabel(c.Label())
-			switch parts := match.FromSelector(c); {
-			case parts.Pattern != "" || parts.Values[0] == "":
-				conditions = append(conditions, label+strings.TrimPrefix(c.String(), c.Label()))
-			case parts.Negated:
-				conditions = append(conditions, formatCondition(label, "!=", replace(parts.Values[0])))
-			default:
-				conditions = append(conditions, formatCondition(label, "=", replace(parts.Values[0])))
-			}
-		}
-		conditions = append(conditions, "*")
-	}
-	return joinSelector(replace(sel.Name()), conditions)
-}
+	name := replace(sel.Name())
+	wholeName := name + "{*}"
 
-// joinSelector returns the canonical selector with a name and some conditions, of which the last may be *. If that
-// exceeds the limits of a selector, it selects the whole name instead.
-func joinSelector(name string, conditions []string) string {
-	sel, err := window.ParseSelector(name + "{" + strings.Join(conditions, ",") + "}")
-	if err != nil {
-		return name + "{*}"
+	if metric, isClosed := sel.Metric(); isClosed {
+		labels := metric.Labels()
+		for i, l := range labels {
+			labels[i] = window.Label{Name: replaceLabel(l.Name), Value: replaceValue(l.Value)}
+		}
+		if metric, err = window.ExactMetric(name, labels...); err != nil {
+			return wholeName
+		}
+		return string(metric)
+	}
+
+	// The result is stored, so all releases must agree on the limit. It counts a star and duplicate conditions.
+	sizeBytes := len(wholeName)
+	conditions := sel.Conditions()
+	for i, c := range conditions {
+		value := c.Value()
+		if !c.Operator().IsRegexp() {
+			value = replaceValue(value)
+		}
+		conditions[i] = window.NewCondition(replaceLabel(c.Label()), c.Operator(), value)
+		sizeBytes += len(conditions[i].String()) + len(",")
+	}
+	if sel, err = window.NewSelector(name, conditions...); err != nil || sizeBytes > window.MaxSelectorBytes {
+		return wholeName
 	}
 	return sel.String()
 }

@@ -51,8 +51,27 @@ func TestReplaceInSelector_WidensBeyondTheLimits(t *testing.T) {
 		conditions = append(conditions, fmt.Sprintf(`l%d="v"`, i))
 	}
 	lengthen := func(text string) string { return strings.ReplaceAll(text, "v", strings.Repeat("v", 100)) }
-	if got := ReplaceInSelector(joinSelector("m", conditions), lengthen); got != "m{*}" {
+	if got := ReplaceInSelector("m{"+strings.Join(conditions, ",")+"}", lengthen); got != "m{*}" {
 		t.Errorf("ReplaceInSelector = %.40s, want m{*}", got)
+	}
+}
+
+// Members store the result, so the limit must not move by a byte: it counts a star that the canonical text lacks.
+func TestReplaceInSelector_CountsAStar(t *testing.T) {
+	for _, spareBytes := range []int{1, 2} {
+		selector := "m{" + `a!=""`
+		for i := 10; window.MaxSelectorBytes-len(selector) > 200; i++ {
+			selector += fmt.Sprintf(`,l%d="%s"`, i, strings.Repeat("v", 150))
+		}
+		selector += `,z="` + strings.Repeat("v", window.MaxSelectorBytes-spareBytes-len(selector)-len(`,z=""}`)) + `"}`
+
+		want := selector
+		if spareBytes < len(",*") {
+			want = "m{*}"
+		}
+		if got := ReplaceInSelector(selector, strings.Clone); got != want {
+			t.Errorf("ReplaceInSelector of %d bytes = %.40s, want %.40s", len(selector), got, want)
+		}
 	}
 }
 

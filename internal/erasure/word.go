@@ -124,6 +124,8 @@ func (l Words) reveal(texts Dictionary, put func(standIn, run string)) (rest Wor
 	return rest
 }
 
+var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
+
 // RevealInSelector undoes HideInSelector for the words that occur in the texts, and returns the others. The selector
 // may no longer be canonical.
 func (l Words) RevealInSelector(selector string, texts Dictionary) (string, Words) {

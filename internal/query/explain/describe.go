@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -190,35 +191,29 @@ func (t *table) aliasesOf(c candidate) (aliases []window.Label) {
 	return aliases
 }
 
-// narrow adds conditions to a selector.
+// narrow adds conditions to a selector. A result beyond the limits stays invalid, so that it never selects other values.
 func narrow(selector window.Metric, labels []window.Label) window.Metric {
 	sel, err := window.ParseSelector(string(selector))
 	if err != nil || len(labels) == 0 {
 		return selector
 	}
 
-	conditions := lists.Map(sel.Conditions(), window.Condition.String)
 	metric, isExact := sel.Metric()
-	if isExact {
-		for _, l := range metric.Labels() {
-			conditions = append(conditions, fmt.Sprintf("%s=%q", l.Name, l.Value))
-		}
+	if !isExact {
+		open := translate.Query{Name: sel.Name(), Conditions: append(sel.Conditions(), window.Equalities(labels...)...)}
+		return window.Metric(open.Selector())
 	}
 
+	all := metric.Labels()
 	for _, l := range labels {
 		// The metrics of an exact selector differ only in resource labels. It needs their prefix to require absence.
-		if isExact && l.Value == "" && !l.IsResource() {
+		if l.Value == "" && !l.IsResource() {
 			l.Name = window.ResourcePrefix + l.Name
 		}
-		conditions = append(conditions, fmt.Sprintf("%s=%q", l.Name, l.Value))
+		all = append(all, l)
 	}
-	if !isExact {
-		conditions = append(conditions, "*")
+	if narrowed, err := window.ExactMetric(sel.Name(), all...); err == nil {
+		return narrowed
 	}
-
-	text := sel.Name() + "{" + strings.Join(conditions, ",") + "}"
-	if narrowed, err := window.ParseSelector(text); err == nil {
-		text = narrowed.String()
-	}
-	return window.Metric(text)
+	return window.Metric(sel.Name() + "{" + strings.Join(lists.Map(window.Equalities(all...), window.Condition.String), ",") + "}")
 }

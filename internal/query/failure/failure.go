@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -120,11 +121,7 @@ func (r Rule) resolve() [][]window.Condition {
 func (r Rule) Alternatives() []string {
 	var texts []string
 	for _, conditions := range r.resolve() {
-		parts := make([]string, len(conditions))
-		for i, c := range conditions {
-			parts[i] = c.String()
-		}
-		texts = append(texts, strings.Join(parts, ","))
+		texts = append(texts, strings.Join(lists.Map(conditions, window.Condition.String), ","))
 	}
 	return texts
 }

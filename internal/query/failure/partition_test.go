@@ -2,7 +2,6 @@ package failure
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/distributed-median-tracker/dmt/window"
@@ -28,7 +27,7 @@ func TestPartition_PutsEachMetricInOnePart(t *testing.T) {
 
 			var matches []Part
 			for _, p := range parts {
-				selector, err := window.ParseSelector("m{" + strings.Join(p.Conditions, ",") + ",*}")
+				selector, err := window.NewSelector("m", p.Conditions...)
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -4,8 +4,6 @@ package match
 
 import (
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -61,27 +59,11 @@ func (c Condition) Match(value string) bool {
 
 // FromSelector converts a condition of a selector. Its regular expressions are those of PromQL.
 func FromSelector(c window.Condition) Condition {
-	op, quoted, _ := strings.Cut(c.String()[len(c.Label()):], `"`)
-	value, _ := strconv.Unquote(`"` + quoted) // the escapes of a selector are a subset of Go's
-	converted := In(c.Label(), value)
-	if strings.HasSuffix(op, "~") && value != "" {
-		converted = Like(c.Label(), value, func(v string) bool { return c.Match(v) == (op == "=~") })
+	isNegated := c.Operator().IsNegated()
+	converted := In(c.Label(), c.Value())
+	if c.Operator().IsRegexp() && c.Value() != "" {
+		converted = Like(c.Label(), c.Value(), func(v string) bool { return c.Match(v) != isNegated })
 	}
-	converted.Negated = op[0] == '!'
+	converted.Negated = isNegated
 	return converted
-}
-
-// OpenSelector returns a selector such as name{job="a",*}, which allows further labels. It has the given conditions,
-// and more in the syntax of a selector. Empty texts are left out. Errors are those of window.ParseSelector.
-func OpenSelector(name string, conditions []window.Condition, more ...string) (window.Selector, error) {
-	var list strings.Builder
-	for _, c := range conditions {
-		list.WriteString(c.String() + ",")
-	}
-	for _, text := range more {
-		if text != "" {
-			list.WriteString(text + ",")
-		}
-	}
-	return window.ParseSelector(name + "{" + list.String() + "*}")
 }

@@ -19,16 +19,16 @@ func (q Query) ResolveNodes(labels []string) Query {
 	q.ByNode = q.ByNode || slices.ContainsFunc(q.GroupBy, isNode)
 	q.GroupBy = slices.DeleteFunc(slices.Clone(q.GroupBy), isNode)
 
-	var kept []Condition
+	var kept []window.Condition
 	for _, c := range q.Conditions {
-		if !isNode(c.Label) {
+		if !isNode(c.Label()) {
 			kept = append(kept, c)
 			continue
 		}
 
 		patterns := nodePatterns(c)
-		switch negated := c.Op[0] == '!'; {
-		case negated && c.Value == "": // every node has a name
+		switch negated := c.Operator().IsNegated(); {
+		case negated && c.Value() == "": // every node has a name
 		case patterns == nil, !negated && q.Nodes != nil: // a list of nodes cannot express an intersection
 			q.Approximate = true
 		case negated:
@@ -48,15 +48,15 @@ var (
 )
 
 // nodePatterns returns patterns that match the value of c, or nil if there are none.
-func nodePatterns(c Condition) []string {
-	if c.Value == "" {
+func nodePatterns(c window.Condition) []string {
+	if c.Value() == "" {
 		return nil
 	}
-	if !strings.HasSuffix(c.Op, "~") {
-		return []string{window.EscapeNode(c.Value)}
+	if !c.Operator().IsRegexp() {
+		return []string{window.EscapeNode(c.Value())}
 	}
 
-	expression := c.Value
+	expression := c.Value()
 	if strings.HasPrefix(expression, "(") && strings.HasSuffix(expression, ")") {
 		expression = expression[1 : len(expression)-1]
 	}

@@ -58,7 +58,7 @@ func translateText(text string, isLiteral bool) (Query, bool) {
 		q.Stat = "mean"
 	}
 
-	_, err := window.ParseSelector(q.Selector())
+	_, err := window.NewSelector(q.Name, q.Conditions...)
 	return q, err == nil && q.hasValidGroups()
 }
 
@@ -74,8 +74,8 @@ func (o outline) isRatio() bool {
 		return false
 	}
 
-	conditions := slices.DeleteFunc(slices.Clone(part.conditions), func(c Condition) bool {
-		return c.Label == "le" && suffix == "_bucket"
+	conditions := slices.DeleteFunc(slices.Clone(part.conditions), func(c window.Condition) bool {
+		return c.Label() == "le" && suffix == "_bucket"
 	})
 	hasSameWindow := part.length == whole.length && part.offset == whole.offset
 	return hasSameWindow && isSameSet(conditions, whole.conditions) && o.aggregatesInPairs()
@@ -107,19 +107,19 @@ func isSameSet[T comparable](a, b []T) bool {
 	return !slices.ContainsFunc(a, isNotInB) && !slices.ContainsFunc(b, isNotInA)
 }
 
-func (q *Query) addCondition(c Condition) {
-	number, err := strconv.ParseFloat(c.Value, 64)
-	isNumber := err == nil && c.Op == "=" && !math.IsNaN(number)
+func (q *Query) addCondition(c window.Condition) {
+	number, err := strconv.ParseFloat(c.Value(), 64)
+	isNumber := err == nil && c.Operator() == window.OpEqual && !math.IsNaN(number)
 
 	switch {
-	case variablePattern().MatchString(c.Value):
+	case variablePattern().MatchString(c.Value()):
 		q.Approximate = true
-	case c.Label == "le" && q.Suffix == "_bucket":
+	case c.Label() == "le" && q.Suffix == "_bucket":
 		if isNumber && !math.IsInf(number, 0) {
 			q.AtMost = strconv.FormatFloat(number, 'g', -1, 64)
 		}
 		q.Approximate = q.Approximate || !isNumber
-	case c.Label == "quantile" && isNumber:
+	case c.Label() == "quantile" && isNumber:
 		q.addQuantile(number)
 	default:
 		q.Conditions = append(q.Conditions, c)

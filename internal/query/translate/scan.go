@@ -39,7 +39,7 @@ type outline struct {
 
 type selector struct {
 	name       string
-	conditions []Condition
+	conditions []window.Condition
 	length     time.Duration
 	offset     time.Duration
 }
@@ -179,9 +179,10 @@ func (s *scanner) scanSelector(name string) bool {
 func (s *scanner) scanMatchers(sel *selector) bool {
 	for !s.skip("}") {
 		if m := s.match(matcherPattern()); m != nil {
-			c := Condition{Label: replaceDots(unquote(m[1])), Op: m[2], Value: unquote(m[3])}
-			if c.Label == "__name__" && c.Op == "=" {
-				sel.name = c.Value
+			op, _ := window.ParseOperator(m[2]) // the pattern matches only operators
+			c := window.NewCondition(replaceDots(unquote(m[1])), op, unquote(m[3]))
+			if c.Label() == "__name__" && c.Operator() == window.OpEqual {
+				sel.name = c.Value()
 			} else {
 				sel.conditions = append(sel.conditions, c)
 			}

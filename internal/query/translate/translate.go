@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -19,7 +20,7 @@ import (
 type Query struct {
 	Name       string // without Suffix
 	Suffix     string // "_bucket", "_count", "_sum" or ""
-	Conditions []Condition
+	Conditions []window.Condition
 
 	Quantiles []float64
 	Stat      string // "sum", "mean" or ""
@@ -40,7 +41,7 @@ type Query struct {
 	Approximate bool
 
 	// Omitted holds the conditions that are left out because no metric meets them.
-	Omitted []Condition
+	Omitted []window.Condition
 }
 
 // Omissions describes each part of the text that the query leaves out.
@@ -55,31 +56,12 @@ func (q Query) Omissions() []string {
 	return parts
 }
 
-// Condition is a matcher of PromQL.
-type Condition struct {
-	Label string
-	Op    string // =, !=, =~ or !~
-	Value string
-}
-
-var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
-
-// String returns the condition as it is written in a selector.
-func (c Condition) String() string { return c.Label + c.Op + `"` + valueEscaper.Replace(c.Value) + `"` }
-
-// Selector returns a selector that also matches metrics with further labels, as in PromQL.
+// Selector returns a selector that also matches metrics with further labels, as in PromQL. It is canonical if it is valid.
 func (q Query) Selector() string {
-	var b strings.Builder
-	b.WriteString(q.Name + "{")
-	for _, c := range q.Conditions {
-		b.WriteString(c.String() + ",")
-	}
-	b.WriteString("*}")
-
-	if sel, err := window.ParseSelector(b.String()); err == nil {
+	if sel, err := window.NewSelector(q.Name, q.Conditions...); err == nil {
 		return sel.String()
 	}
-	return b.String()
+	return q.Name + "{" + strings.Join(append(lists.Map(q.Conditions, window.Condition.String), "*"), ",") + "}"
 }
 
 // PatternConditions returns the conditions with which a pattern of names ends, as in http_*{job="cart"}. Unlike
@@ -91,27 +73,12 @@ func PatternConditions(pattern string) ([]window.Condition, error) {
 	}
 
 	selector, err := window.ParseSelector("name{" + text)
-	if metric, isSingle := selector.Metric(); isSingle && len(metric.Labels()) > 0 {
-		selector, err = window.ParseSelector(strings.TrimSuffix(string(metric), "}") + ",*}")
-	}
-	return selector.Conditions(), err
+	return selector.Open().Conditions(), err
 }
 
 // FromSelector returns the query with the name and the conditions of sel, without interpreting them.
 func FromSelector(sel window.Selector) Query {
-	q := Query{Name: sel.Name()}
-	if metric, isExact := sel.Metric(); isExact {
-		for _, l := range metric.Labels() {
-			q.Conditions = append(q.Conditions, Condition{l.Name, "=", l.Value})
-		}
-		return q
-	}
-
-	for _, c := range sel.Conditions() {
-		op, quoted, _ := strings.Cut(strings.TrimPrefix(c.String(), c.Label()), `"`)
-		q.Conditions = append(q.Conditions, Condition{c.Label(), op, unquote(`"` + quoted)})
-	}
-	return q
+	return Query{Name: sel.Name(), Conditions: sel.Open().Conditions()}
 }
 
 // String returns the selector, quoted for a shell, the parameters and the omissions.

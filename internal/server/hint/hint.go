@@ -174,7 +174,7 @@ func (c Catalogue) omitUnmetConditions(ctx context.Context, q translate.Query) t
 	return q
 }
 
-func isLabelCondition(c translate.Condition) bool { return c.Label != api.ClusterLabel }
+func isLabelCondition(c window.Condition) bool { return c.Label() != api.ClusterLabel }
 
 // readingsOf returns the queries that sel may stand for in PromQL, with the literal one first.
 func readingsOf(sel window.Selector) []Hint {
@@ -195,7 +195,7 @@ func readingsOf(sel window.Selector) []Hint {
 
 	q := readings[len(readings)-1].Query
 	if at := strings.LastIndexByte(q.Name, '_'); at > 0 && unitBySuffix[q.Name[at+1:]] != "" {
-		unit := translate.Condition{Label: "unit", Op: "=", Value: unitBySuffix[q.Name[at+1:]]}
+		unit := window.NewCondition("unit", window.OpEqual, unitBySuffix[q.Name[at+1:]])
 		q.Name = q.Name[:at]
 		q.Conditions = append(slices.Clone(q.Conditions), unit)
 		add(PrometheusName, sel.Name()+" is Prometheus' name for a series of "+q.Name, q)
@@ -204,7 +204,7 @@ func readingsOf(sel window.Selector) []Hint {
 }
 
 func (c Catalogue) list(ctx context.Context, q translate.Query, span window.Span) (labels []string, found bool) {
-	open, err := window.ParseSelector(q.Selector())
+	open, err := window.NewSelector(q.Name, q.Conditions...)
 	if err != nil {
 		return nil, false
 	}
@@ -226,7 +226,7 @@ func hasNodeCondition(q translate.Query) bool { return countNodeConditions(q) > 
 
 func countNodeConditions(q translate.Query) (n int) {
 	for _, c := range q.Conditions {
-		if translate.IsNodeLabel(c.Label) {
+		if translate.IsNodeLabel(c.Label()) {
 			n++
 		}
 	}

@@ -39,7 +39,7 @@ func (h Hint) Proto() *dmtv1.Hint {
 	}
 
 	for _, c := range q.Omitted {
-		m.Omitted = append(m.Omitted, &dmtv1.HintCondition{Label: c.Label, Op: c.Op, Value: c.Value})
+		m.Omitted = append(m.Omitted, &dmtv1.HintCondition{Label: c.Label(), Op: c.Operator().String(), Value: c.Value()})
 	}
 	if q.Approximate {
 		m.Approximate = new(true)
@@ -66,7 +66,11 @@ func FromProto(m *dmtv1.Hint) (Hint, bool) {
 	q.Last, q.Offset = last, offset
 
 	for _, c := range m.GetOmitted() {
-		q.Omitted = append(q.Omitted, translate.Condition{Label: c.GetLabel(), Op: c.GetOp(), Value: c.GetValue()})
+		op, ok := window.ParseOperator(c.GetOp())
+		if !ok {
+			return Hint{}, false
+		}
+		q.Omitted = append(q.Omitted, window.NewCondition(c.GetLabel(), op, c.GetValue()))
 	}
 	q.Approximate = m.GetApproximate()
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func TestProto_KeepsTheQuery(t *testing.T) {
@@ -18,7 +19,7 @@ func TestProto_KeepsTheQuery(t *testing.T) {
 	} {
 		want := translationsOf(text)[0]
 		want.Query = want.Query.ResolveNodes(nil)
-		want.Query.Omitted = []translate.Condition{{Label: "env", Op: "!~", Value: "p.*"}}
+		want.Query.Omitted = []window.Condition{window.NewCondition("env", window.OpNotMatch, "p.*")}
 
 		got, ok := FromProto(want.Proto())
 		if !ok || got.String() != want.String() || got.Given != text || got.Reason != PromQL {

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -58,7 +57,7 @@ func (e examiner) examineAll(ctx context.Context, selectors []window.Selector) (
 }
 
 func narrowSelector(selector window.Selector, labels ...window.Label) (window.Selector, error) {
-	return match.OpenSelector(selector.Name(), selector.Conditions(), display.Labels(labels))
+	return window.NewSelector(selector.Name(), append(selector.Conditions(), window.Equalities(labels...)...)...)
 }
 
 // examineOrSkip examines a selector. It turns an error that concerns no other metric into a warning.

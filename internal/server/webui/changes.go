@@ -268,8 +268,8 @@ func newDisruptionRow(d window.Disruption, form url.Values, now time.Time) disru
 // error, because the row is useful without it.
 func (ui *UI) drawDisruption(ctx context.Context, d window.Disruption, found window.Changes, now time.Time) template.HTML {
 	selector := d.Metric
-	if len(d.FailedLabels) > 0 {
-		selector = window.Metric(strings.TrimSuffix(string(selector), "*}") + display.Labels(d.FailedLabels) + ",*}")
+	if sel, err := window.ParseSelector(string(selector)); err == nil && len(d.FailedLabels) > 0 {
+		selector = window.Metric(wildcardSelector(sel.Name(), sel.Conditions(), d.FailedLabels...))
 	}
 	tiers, err := ui.Reader.Tiers()
 	if err != nil {

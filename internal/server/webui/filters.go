@@ -4,12 +4,11 @@ import (
 	"context"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -46,35 +45,10 @@ type filterView struct {
 
 type formField struct{ Name, Value string }
 
-// labelConditionWithText is one label condition of a selector, with its source text.
-type labelConditionWithText struct {
-	window.Condition
-	text string
-}
-
-// conditionPattern matches one condition in the canonical text of a selector.
-var conditionPattern = lazy.Regexp(`\w+(?:=~|!~|!=|=)"(?:[^"\\]|\\.)*"`)
-
-// conditionsOf returns the label conditions of sel. If sel names a single metric, each of its
-// labels is an equality condition.
-func conditionsOf(sel window.Selector) []labelConditionWithText {
-	var list []labelConditionWithText
-	for _, text := range conditionPattern().FindAllString(sel.String(), -1) {
-		if one, err := window.ParseSelector("m{" + text + ",*}"); err == nil {
-			list = append(list, labelConditionWithText{one.Conditions()[0], text})
-		}
-	}
-	return list
-}
-
 // wildcardSelector returns a selector such as name{job="a",*}, whose star allows any other labels.
 // It includes the given conditions and labels. It returns "" if the selector would exceed a limit.
-func wildcardSelector(name string, conditions []labelConditionWithText, labels ...window.Label) string {
-	var texts []string
-	for _, c := range conditions {
-		texts = append(texts, c.text)
-	}
-	sel, err := match.OpenSelector(name, nil, append(texts, display.Labels(labels))...)
+func wildcardSelector(name string, conditions []window.Condition, labels ...window.Label) string {
+	sel, err := window.NewSelector(name, slices.Concat(conditions, window.Equalities(labels...))...)
 	if err != nil {
 		return ""
 	}
@@ -83,10 +57,10 @@ func wildcardSelector(name string, conditions []labelConditionWithText, labels .
 
 // storageFilter returns a filter for the metrics of a name that meet conditions and have values in
 // span.
-func storageFilter(name string, conditions []labelConditionWithText, span window.Span) storage.Filter {
+func storageFilter(name string, conditions []window.Condition, span window.Span) storage.Filter {
 	f := storage.Filter{Names: []string{name}, Span: span}
 	for _, c := range conditions {
-		f.Labels = append(f.Labels, c.Condition)
+		f.Labels = append(f.Labels, c)
 	}
 	return f
 }
@@ -112,7 +86,7 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 	if err != nil {
 		return nil, nil
 	}
-	conditions := conditionsOf(sel)
+	conditions := sel.Open().Conditions()
 	stored, err := ui.Reader.LabelNames(ctx, storageFilter(sel.Name(), conditions, span))
 	if err != nil {
 		return nil, nil
@@ -128,7 +102,7 @@ func (ui *UI) buildFilterMenus(ctx context.Context, form url.Values, span window
 
 	for _, label := range labels[:min(len(labels), maxFilterMenus)] {
 		menu := filterView{Label: label}
-		var own, others []labelConditionWithText
+		var own, others []window.Condition
 		for _, c := range conditions {
 			if trimResourcePrefix(c.Label(), stored) == label {
 				own = append(own, c)
@@ -177,22 +151,22 @@ func (ui *UI) listLabelValues(ctx context.Context, f storage.Filter, label strin
 }
 
 // isConstantLabel reports whether the conditions on a label select exactly one of its values.
-func isConstantLabel(conditions []labelConditionWithText, values []string) bool {
+func isConstantLabel(conditions []window.Condition, values []string) bool {
 	isSelected := func(value string) bool { return matchesAll(conditions, value) }
 	first := slices.IndexFunc(values, isSelected)
 	return first >= 0 && !slices.ContainsFunc(values[first+1:], isSelected)
 }
 
-func matchesAll(conditions []labelConditionWithText, value string) bool {
-	return !slices.ContainsFunc(conditions, func(c labelConditionWithText) bool { return !c.Match(value) })
+func matchesAll(conditions []window.Condition, value string) bool {
+	return !slices.ContainsFunc(conditions, func(c window.Condition) bool { return !c.Match(value) })
 }
 
 // setLabelValueLinks fills a menu with one link per label value. The page's selector is passed in
 // two parts: the conditions on this menu's label in own, and all other conditions in others.
-func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, others []labelConditionWithText, values []string) {
+func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, others []window.Condition, values []string) {
 	var current []string
 	for _, c := range own {
-		current = append(current, strings.TrimPrefix(c.text, c.Label()))
+		current = append(current, c.Operator().String()+strconv.Quote(c.Value()))
 	}
 	menu.Current = strings.Join(current, ", ")
 	if len(own) > 0 {

@@ -48,8 +48,8 @@ func (ui *UI) findSenderCycle(ctx context.Context, q window.Query, span window.S
 	}
 
 	senders := promql.LagQuery{Name: sel.Name(), Span: settled, ByJob: true}
-	for _, c := range conditionsOf(sel) {
-		senders.Conditions = append(senders.Conditions, match.FromSelector(c.Condition))
+	for _, c := range sel.Open().Conditions() {
+		senders.Conditions = append(senders.Conditions, match.FromSelector(c))
 	}
 
 	// The cycle of all nodes must do if the selected ones are patterns, which a condition cannot express, or

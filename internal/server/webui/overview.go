@@ -69,9 +69,9 @@ type metricSummary struct {
 	labelSetCount int
 	figures       *figures // nil until they are computed
 
-	isPartOfName bool                     // the row is a label set whose name may have others
-	storedLabels []string                 // the label names of all of those, once they are read
-	clusters     []labelConditionWithText // the search's conditions on the clusters of a gateway
+	isPartOfName bool               // the row is a label set whose name may have others
+	storedLabels []string           // the label names of all of those, once they are read
+	clusters     []window.Condition // the search's conditions on the clusters of a gateway
 }
 
 func (row metricSummary) isWholeName() bool { return row.labelSetCount > 1 || row.Count == 0 }
@@ -107,7 +107,7 @@ func (row metricSummary) selector() string {
 	if row.clusters != nil {
 		exact = wildcardSelector(row.Metric.Name(), row.clusters, all...)
 	} else if absent != nil || isShadowed {
-		if m, err := window.ParseMetric(row.Metric.Name() + "{" + display.Labels(all) + "}"); err == nil {
+		if m, err := window.ExactMetric(row.Metric.Name(), all...); err == nil {
 			exact = string(m)
 		}
 	}
@@ -293,9 +293,9 @@ func (ui *UI) findMetrics(ctx context.Context, text, name, order string, omitted
 	}
 
 	// A gateway lists a label set once for all selected clusters.
-	var clusters []labelConditionWithText
+	var clusters []window.Condition
 	if ui.IsGateway && search.Selector != nil {
-		for _, c := range conditionsOf(*search.Selector) {
+		for _, c := range search.Selector.Open().Conditions() {
 			if c.Label() == api.ClusterLabel {
 				clusters = append(clusters, c)
 			}

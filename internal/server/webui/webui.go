@@ -194,7 +194,7 @@ func (ui *UI) forRequest(ctx context.Context, r *http.Request) (*UI, error) {
 	partial, err := query.ParsePartial(form)
 	usage := query.Request{Partial: partial || slices.Contains(partialPaths, own.path)}
 	if sel, err := window.ParseSelector(form.Get("metric")); err == nil { // the page reports an invalid one
-		usage.Selectors = [][]storage.LabelCondition{storageFilter(sel.Name(), conditionsOf(sel), window.Span{}).Labels}
+		usage.Selectors = [][]storage.LabelCondition{storageFilter(sel.Name(), sel.Open().Conditions(), window.Span{}).Labels}
 	}
 	own.Reader = ui.Sources.Open(ctx, usage)
 	return own, err

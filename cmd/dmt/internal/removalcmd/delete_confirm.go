@@ -150,10 +150,7 @@ func warnOfOtherLabelSets(ctx context.Context, s cli.Streams, c *client.Client, 
 	if _, isSingle := sel.Metric(); err != nil || !isSingle {
 		return
 	}
-	open := sel.Name() + "{*}"
-	if labels, ok := strings.CutSuffix(sel.String(), "}"); ok {
-		open = labels + ",*}"
-	}
+	open := sel.Open().String()
 	metrics, metricsErr := c.MetricsOf(ctx, open, window.Linearizable)
 	rules, rulesErr := c.Quarantines(ctx, window.Linearizable) // a metric is not listed if all its values are quarantined
 	if slices.ContainsFunc(metrics, func(m client.MetricInfo) bool { return !sel.Match(m.Metric) }) ||

@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
-	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -41,11 +40,7 @@ func FindCutBins(ctx context.Context, c Cluster, q window.Query, of window.Resul
 	}
 
 	// Read only the result's own group and node, where the selector allows that.
-	var conditions []string
-	for _, l := range of.Labels {
-		conditions = append(conditions, translate.Condition{Label: l.Name, Op: "=", Value: l.Value}.String())
-	}
-	q.Metric, _ = narrow(q.Metric, conditions...)
+	q.Metric, _ = narrow(q.Metric, window.Equalities(of.Labels...)...)
 	if q.ByNode {
 		q.Nodes, q.Exclude = []string{of.Node}, nil
 		q.NodeSyntax = window.LiteralNodes

@@ -185,7 +185,7 @@ func (r *recount) readInParts(
 
 	q.Metric = selector
 	for _, label := range rule.Labels() {
-		found, err := hasValues(ctx, c, q, label+`!=""`)
+		found, err := hasValues(ctx, c, q, window.NewCondition(label, window.OpNotEqual, ""))
 		if err != nil {
 			return nil, err
 		}
@@ -196,11 +196,11 @@ func (r *recount) readInParts(
 	return absent, nil
 }
 
-// hasValues reports whether any value of q meets a condition. q must have an open selector.
-func hasValues(ctx context.Context, c Cluster, q window.Query, condition string) (bool, error) {
-	narrowed, ok := narrow(q.Metric, condition)
+// hasValues reports whether any value of q meets some conditions. q must have an open selector.
+func hasValues(ctx context.Context, c Cluster, q window.Query, conditions ...window.Condition) (bool, error) {
+	narrowed, ok := narrow(q.Metric, conditions...)
 	if !ok {
-		return false, fmt.Errorf("the selector has no room for the condition %s", condition)
+		return false, fmt.Errorf("the selector has no room for the condition %s", failure.Join(conditions).Alternatives()[0])
 	}
 
 	q = over(q, q.Span)
@@ -228,8 +228,8 @@ func FindFailedConditions(ctx context.Context, c Cluster, q window.Query, answer
 
 	// An open selector takes the rule's conditions, and then reads only the failed requests. Grouping by
 	// several labels would read every label set, even where the answer came from one total.
-	hasFailures := func(alternative failure.Rule) (bool, error) {
-		return hasValues(ctx, c, q, alternative.Alternatives()[0])
+	hasFailures := func(conditions []window.Condition) (bool, error) {
+		return hasValues(ctx, c, q, conditions...)
 	}
 
 	if _, isOpen := narrow(q.Metric); !isOpen {
@@ -239,19 +239,18 @@ func FindFailedConditions(ctx context.Context, c Cluster, q window.Query, answer
 		if err != nil {
 			return nil, err
 		}
-		hasFailures = func(alternative failure.Rule) (bool, error) {
-			return slices.ContainsFunc(groups.Results, func(r window.Result) bool { return alternative.MatchGroup(r.Labels) }), nil
+		hasFailures = func(conditions []window.Condition) (bool, error) {
+			return slices.ContainsFunc(groups.Results, func(r window.Result) bool { return failure.Join(conditions).MatchGroup(r.Labels) }), nil
 		}
 	}
 
 	for _, conditions := range alternatives {
-		alternative := failure.Join(conditions)
-		found, err := hasFailures(alternative)
+		found, err := hasFailures(conditions)
 		if err != nil {
 			return nil, err
 		}
 		if found {
-			met = append(met, alternative.Alternatives()...)
+			met = append(met, failure.Join(conditions).Alternatives()...)
 		}
 	}
 	return met, nil

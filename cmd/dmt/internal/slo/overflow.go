@@ -27,17 +27,17 @@ func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.
 	// Such values may have met any condition on a label that they now lack. Those that they keep, such as the job of
 	// their resource, still rule them out.
 	q.Metric = window.Metric(sel.Name() + "{*}")
-	for _, condition := range translate.FromSelector(sel).Conditions {
-		switch condition.Op {
-		case "=":
-			condition.Op, condition.Value = "=~", "|"+regexp.QuoteMeta(condition.Value)
-		case "=~":
-			condition.Value = "|" + condition.Value
+	for _, condition := range sel.Open().Conditions() {
+		switch condition.Operator() {
+		case window.OpEqual:
+			condition = window.NewCondition(condition.Label(), window.OpMatch, "|"+regexp.QuoteMeta(condition.Value()))
+		case window.OpMatch:
+			condition = window.NewCondition(condition.Label(), window.OpMatch, "|"+condition.Value())
 		}
 
 		// A negation such as route!="" can still require its label, and is then left out.
-		if rule, err := failure.Parse([]string{condition.String()}); err == nil && rule.MatchGroup(nil) {
-			q.Metric, _ = narrow(q.Metric, condition.String()) // without it, the search is only wider
+		if condition.Match("") {
+			q.Metric, _ = narrow(q.Metric, condition) // without it, the search is only wider
 		}
 	}
 
@@ -47,7 +47,7 @@ func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.
 		}
 
 		marked := q
-		narrowed, ok := narrow(q.Metric, label+`="true"`)
+		narrowed, ok := narrow(q.Metric, window.NewCondition(label, window.OpEqual, "true"))
 		if !ok {
 			return nil, fmt.Errorf("the selector has no room for a condition on %s", label)
 		}

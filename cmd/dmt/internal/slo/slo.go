@@ -14,7 +14,6 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
-	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -78,13 +77,13 @@ func over(q window.Query, span window.Span) window.Query {
 
 // narrow adds conditions to a selector. It returns false if the selector names a single metric, since a
 // condition would let it match further labels, or if the result exceeds the limits of a selector.
-func narrow(selector window.Metric, conditions ...string) (window.Metric, bool) {
+func narrow(selector window.Metric, conditions ...window.Condition) (window.Metric, bool) {
 	sel, err := window.ParseSelector(string(selector))
 	if _, isSingle := sel.Metric(); err != nil || isSingle {
 		return selector, false
 	}
 
-	sel, err = match.OpenSelector(sel.Name(), sel.Conditions(), conditions...)
+	sel, err = window.NewSelector(sel.Name(), append(sel.Conditions(), conditions...)...)
 	if err != nil {
 		return selector, false
 	}

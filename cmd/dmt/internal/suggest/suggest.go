@@ -133,7 +133,7 @@ func (l *commandLine) correctSelector(ctx context.Context, i int, sel window.Sel
 		l.setQuery(i, h.Query)
 		l.reason = cmp.Or(l.reason, h.Message)
 	} else if _, isExact := sel.Metric(); isExact && l.has("group-by") {
-		l.args[i] = translate.FromSelector(sel).Selector() // one metric has only one group
+		l.args[i] = sel.Open().String() // one metric has only one group
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 func TestReport_OmitsAConditionOnlyInAReadOnlyCommand(t *testing.T) {
 	const selector = `x{route="/pya"}`
-	wider := translate.Query{Name: "x", Omitted: []translate.Condition{{Label: "route", Op: "=", Value: "/pya"}}}
+	wider := translate.Query{Name: "x", Omitted: window.Equalities(window.Label{Name: "route", Value: "/pya"})}
 	err := cli.HintedError{Err: window.ErrUnknownMetric, Hints: map[string]hint.Hint{selector: {Query: wider}}}
 
 	for kind, want := range map[cli.CommandKind]bool{cli.ReadOnly: true, cli.Changes: false, cli.ChangesNamed: false} {
