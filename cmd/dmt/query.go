@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datacmd"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/querycmd"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -218,8 +219,8 @@ func (a *queryArgs) streamByNode(ctx context.Context, s cli.Streams, q window.Qu
 
 // queryFile runs the query against the backup given by --file.
 func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
-	cli.AnnounceConversion(s, a.backupFile)
-	db, cluster, err := cli.OpenBackup(a.backupFile)
+	datacmd.AnnounceConversion(s, a.backupFile)
+	db, cluster, err := datacmd.OpenBackup(a.backupFile)
 	if err != nil {
 		return err
 	}
@@ -252,14 +253,14 @@ func queryFile(ctx context.Context, s cli.Streams, a *queryArgs) (err error) {
 	source := func(q window.Query) iter.Seq2[window.Answer, error] { return onePart(queryBackup(ctx, db, q, now)) }
 	err = a.queryAndShow(s, q, source)
 	if q.Quarantined {
-		return cli.BackupError(a.backupFile, err)
+		return datacmd.BackupError(a.backupFile, err)
 	}
 
 	hinted, ok := errors.AsType[cli.HintedError](cli.WithHints(ctx, []string{a.request.Metric}, err, hint.CatalogueOf(db).ForUnknown))
 	if !ok {
-		return cli.BackupError(a.backupFile, err)
+		return datacmd.BackupError(a.backupFile, err)
 	}
-	hinted.Err = cli.BackupError(a.backupFile, err)
+	hinted.Err = datacmd.BackupError(a.backupFile, err)
 	return hinted
 }
 

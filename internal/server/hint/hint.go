@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -21,31 +22,6 @@ import (
 // Catalogue returns the stored label names of the metrics that an open selector matches in an absolute
 // span. found is false if it matches none.
 type Catalogue func(ctx context.Context, open window.Selector, span window.Span) (labels []string, found bool, err error)
-
-// Hint is a query to try instead of the user's.
-type Hint struct {
-	Given   string // the user's selector, in canonical form if it is valid
-	Reason  Reason
-	Message string // the reason, for people
-	Query   translate.Query
-}
-
-// String returns the hint as a part of an error or a warning.
-func (h Hint) String() string { return h.Message + "; query " + h.Query.String() }
-
-// Reason tells why the user's query fails. It is a part of the API.
-type Reason string
-
-// The reasons of hints.
-const (
-	FurtherLabels   Reason = "further_labels"   // the selector lacks a *
-	NodeLabel       Reason = "node_label"       // it treats the node as a label
-	HistogramSeries Reason = "histogram_series" // it names x_bucket, x_count or x_sum
-	QuantileLabel   Reason = "quantile_label"   // it treats the quantile as a label
-	PrometheusName  Reason = "prometheus_name"  // its name has the suffix of a unit
-	UnmetConditions Reason = "unmet_conditions" // no metric meets some of its conditions
-	PromQL          Reason = "promql"           // it is an expression
-)
 
 const (
 	furtherLabelsMessage = "a selector without * does not match metrics with further labels"
@@ -59,7 +35,7 @@ var unitBySuffix = map[string]string{
 
 // forSelector returns a query that selects metrics which sel misses in the span. Hints are optional, so a
 // failed listing only results in false.
-func (c Catalogue) forSelector(ctx context.Context, sel window.Selector, span window.Span) (Hint, bool) {
+func (c Catalogue) forSelector(ctx context.Context, sel window.Selector, span window.Span) (queryhint.Hint, bool) {
 	for _, h := range readingsOf(sel) {
 		labels, found := c.list(ctx, h.Query.ResolveNodes(nil), span)
 		if !found {
@@ -76,27 +52,27 @@ func (c Catalogue) forSelector(ctx context.Context, sel window.Selector, span wi
 			continue
 		case h.Reason != "":
 		case countNodeConditions(h.Query) < countNodeConditions(translate.FromSelector(sel)):
-			h.Reason, h.Message = NodeLabel, nodeLabelMessage
+			h.Reason, h.Message = queryhint.NodeLabel, nodeLabelMessage
 		case slices.ContainsFunc(labels, func(label string) bool { return excludesLabel(sel, label) }):
-			h.Reason, h.Message = FurtherLabels, furtherLabelsMessage
+			h.Reason, h.Message = queryhint.FurtherLabels, furtherLabelsMessage
 		default:
-			return Hint{}, false
+			return queryhint.Hint{}, false
 		}
 		return h, true
 	}
-	return Hint{}, false
+	return queryhint.Hint{}, false
 }
 
 // ForUnknown returns a query that selects metrics which sel has always missed. If the conditions of sel have never
 // matched a metric, it leaves out those that prevent a match, and lists them in Query.Omitted.
-func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, bool) {
+func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (queryhint.Hint, bool) {
 	if h, ok := c.forSelector(ctx, sel, window.All()); ok {
 		return h, true
 	}
 
 	if _, isExact := sel.Metric(); !isExact {
 		if _, found := c.list(ctx, translate.FromSelector(sel), window.All()); found {
-			return Hint{}, false
+			return queryhint.Hint{}, false
 		}
 	}
 
@@ -113,15 +89,15 @@ func (c Catalogue) ForUnknown(ctx context.Context, sel window.Selector) (Hint, b
 		}
 
 		h.Query = c.omitUnmetConditions(ctx, h.Query.ResolveNodes(labels))
-		h.Reason = UnmetConditions
+		h.Reason = queryhint.UnmetConditions
 		h.Message = fmt.Sprintf("%s exists, and has %s", h.Query.Name, translate.DescribeLabels(labels))
 		return h, len(h.Query.Omitted) > 0 && ctx.Err() == nil
 	}
-	return Hint{}, false
+	return queryhint.Hint{}, false
 }
 
 // ForText is ForUnknown for a text that may also be an expression of PromQL.
-func (c Catalogue) ForText(ctx context.Context, text string) (Hint, bool) {
+func (c Catalogue) ForText(ctx context.Context, text string) (queryhint.Hint, bool) {
 	if sel, err := window.ParseSelector(text); err == nil {
 		return c.ForUnknown(ctx, sel)
 	}
@@ -134,20 +110,20 @@ func (c Catalogue) ForText(ctx context.Context, text string) (Hint, bool) {
 			return h, ctx.Err() == nil
 		}
 	}
-	return Hint{}, false
+	return queryhint.Hint{}, false
 }
 
 // translationsOf returns the queries that an expression may stand for, with the likelier one first.
-func translationsOf(text string) []Hint {
+func translationsOf(text string) []queryhint.Hint {
 	q, ok := translate.PromQL(text)
 	if !ok {
 		return nil
 	}
 
-	hints := []Hint{{Given: text, Reason: PromQL, Message: "this looks like PromQL", Query: q}}
+	hints := []queryhint.Hint{{Given: text, Reason: queryhint.PromQL, Message: "this looks like PromQL", Query: q}}
 	if literal, ok := translate.LiteralPromQL(text); ok && q.Suffix != "" {
 		message := "if " + literal.Name + " is a metric of its own"
-		hints = append(hints, Hint{Given: text, Reason: PromQL, Message: message, Query: literal})
+		hints = append(hints, queryhint.Hint{Given: text, Reason: queryhint.PromQL, Message: message, Query: literal})
 	}
 	return hints
 }
@@ -177,10 +153,10 @@ func (c Catalogue) omitUnmetConditions(ctx context.Context, q translate.Query) t
 func isLabelCondition(c window.Condition) bool { return c.Label() != api.ClusterLabel }
 
 // readingsOf returns the queries that sel may stand for in PromQL, with the literal one first.
-func readingsOf(sel window.Selector) []Hint {
-	readings := []Hint{{Given: sel.String(), Query: translate.FromSelector(sel)}}
-	add := func(reason Reason, message string, q translate.Query) {
-		readings = append(readings, Hint{Given: sel.String(), Reason: reason, Message: message, Query: q})
+func readingsOf(sel window.Selector) []queryhint.Hint {
+	readings := []queryhint.Hint{{Given: sel.String(), Query: translate.FromSelector(sel)}}
+	add := func(reason queryhint.Reason, message string, q translate.Query) {
+		readings = append(readings, queryhint.Hint{Given: sel.String(), Reason: reason, Message: message, Query: q})
 	}
 
 	if q, ok := translate.PromQL(sel.String()); ok && q.Suffix != "" {
@@ -188,9 +164,9 @@ func readingsOf(sel window.Selector) []Hint {
 		if q.Suffix == "_count" {
 			message += ", whose every result has the count"
 		}
-		add(HistogramSeries, message, q)
+		add(queryhint.HistogramSeries, message, q)
 	} else if ok && len(q.Quantiles) > 0 {
-		add(QuantileLabel, "a quantile is a part of the query, and not a label", q)
+		add(queryhint.QuantileLabel, "a quantile is a part of the query, and not a label", q)
 	}
 
 	q := readings[len(readings)-1].Query
@@ -198,7 +174,7 @@ func readingsOf(sel window.Selector) []Hint {
 		unit := window.NewCondition("unit", window.OpEqual, unitBySuffix[q.Name[at+1:]])
 		q.Name = q.Name[:at]
 		q.Conditions = append(slices.Clone(q.Conditions), unit)
-		add(PrometheusName, sel.Name()+" is Prometheus' name for a series of "+q.Name, q)
+		add(queryhint.PrometheusName, sel.Name()+" is Prometheus' name for a series of "+q.Name, q)
 	}
 	return readings
 }

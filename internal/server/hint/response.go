@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
@@ -42,7 +43,7 @@ func CatalogueOf(l Lister) Catalogue {
 // Error is the error of a query with its hint. Its text includes the hint.
 type Error struct {
 	Err  error
-	Hint Hint
+	Hint queryhint.Hint
 }
 
 func (e Error) Error() string { return e.Err.Error() }
@@ -100,7 +101,7 @@ func (c Catalogue) ForListing(ctx context.Context, sel window.Selector, hasMetri
 			return h.Proto()
 		}
 	} else if MentionsNode(sel) {
-		if h, ok := c.forSelector(ctx, sel, window.All()); ok && h.Reason == NodeLabel {
+		if h, ok := c.forSelector(ctx, sel, window.All()); ok && h.Reason == queryhint.NodeLabel {
 			return h.Proto()
 		}
 	}
@@ -129,7 +130,7 @@ func (c Catalogue) AdviseOnSelector(ctx context.Context, q window.Query, now tim
 	switch {
 	case ok && !hasData:
 		return Advice{Warnings: []string{h.String()}, Hint: h.Proto()}
-	case ok && h.Reason == NodeLabel:
+	case ok && h.Reason == queryhint.NodeLabel:
 		return Advice{Warnings: []string{h.String()}}
 	}
 	return fallback
@@ -179,7 +180,7 @@ func (c Catalogue) warnOfUnusedGroups(ctx context.Context, q window.Query, now t
 		text := fmt.Sprintf("no selected metric has the label %q to group by; ", label)
 		switch exists := slices.Contains(labels, label) || slices.Contains(labels, window.ResourcePrefix+label); {
 		case exists && excludesLabel(sel, label):
-			warnings = append(warnings, text+Hint{Message: furtherLabelsMessage, Query: open}.String())
+			warnings = append(warnings, text+queryhint.Hint{Message: furtherLabelsMessage, Query: open}.String())
 		case exists:
 		case translate.IsNodeLabel(label):
 			warnings = append(warnings, text+"for one result per node, use --by node (by=node in the API)")

@@ -89,6 +89,15 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 	}
 }
 
+// Every command imports cli, so a change in storage would recompile even the agent and the loader.
+func TestImports_CLIStaysOutOfStorage(t *testing.T) {
+	for pkg := range deps(t, "-deps", "./cmd/dmt/internal/cli") {
+		if matches(pkg, []string{"storage", "raftfsm", "internal/server", "internal/server/"}) {
+			t.Errorf("cmd/dmt/internal/cli reaches %s", pkg)
+		}
+	}
+}
+
 // The core must stay readable without its integrations. Think twice before you extend this list.
 func TestImports_TelemetryHasOnlyTheseUsers(t *testing.T) {
 	allowed := map[string]string{
@@ -140,8 +149,7 @@ func TestImports_TelemetryHasOnlyTheseUsers(t *testing.T) {
 }
 
 // "go mod tidy" follows the tests of every package that a program imports, directly or not.
-func TestImports_TestsOfTheClientStayOutOfTheServer(t *testing.T) {
-	testenv.Long(t)
+func TestImports_TestsOfTheClientNeedFewModules(t *testing.T) {
 	args := []string{"-deps", "-test"}
 	for pkg := range deps(t, "-deps", "./client", "./client/spool") {
 		if !strings.Contains(pkg, ".") {
@@ -150,20 +158,25 @@ func TestImports_TestsOfTheClientStayOutOfTheServer(t *testing.T) {
 	}
 
 	for pkg := range deps(t, args...) {
-		if matches(pkg, []string{"storage", "raftfsm", "github.com/hashicorp/", "github.com/prometheus/"}) {
+		if matches(pkg, []string{"storage", "raftfsm"}) {
 			t.Errorf("a test of client or its imports reaches %s; move it to client/internal/integration", pkg)
 		}
 	}
+
+	want := []string{"connectrpc.com/connect", "go.etcd.io/bbolt", "golang.org/x/sys", "google.golang.org/protobuf", "pgregory.net/rapid"}
+	if got := modulesOf(t, args[1:]...); !slices.Equal(got, want) {
+		t.Errorf("the tests of client and its imports need %v, want %v; move the test to a package that client does not import", got, want)
+	}
 }
 
-// modulesOf returns the sorted paths of the other modules that a package links.
-func modulesOf(t *testing.T, pkg string) []string {
+// modulesOf returns the sorted paths of the other modules that some packages link. args may begin with flags.
+func modulesOf(t *testing.T, args ...string) []string {
 	t.Helper()
-	cmd := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}", pkg)
+	cmd := exec.Command("go", append([]string{"list", "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}"}, args...)...)
 	cmd.Dir = root
 	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("go list %s: %v", pkg, err)
+		t.Fatalf("go list %v: %v", args, err)
 	}
 	return slices.Compact(slices.Sorted(slices.Values(strings.Fields(string(out)))))
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
-	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -226,7 +226,7 @@ func (c *Connection) Diagnose(ctx context.Context, cl *client.Client, err error)
 		return err
 	}
 	if f := c.cmd.Flags().Lookup("quarantined"); f == nil || !f.Changed { // listings omit quarantined values
-		err = WithHints(ctx, c.cmd.Flags().Args(), err, func(ctx context.Context, sel window.Selector) (hint.Hint, bool) {
+		err = WithHints(ctx, c.cmd.Flags().Args(), err, func(ctx context.Context, sel window.Selector) (queryhint.Hint, bool) {
 			return AskForHint(ctx, cl, sel)
 		})
 	}

@@ -14,7 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -211,12 +210,3 @@ func (e NoDataError) Error() string { return string(e) }
 
 // Is reports whether target is client.ErrNoData.
 func (e NoDataError) Is(target error) bool { return target == client.ErrNoData }
-
-// DirError wraps an error from opening a data directory as a Failure. It adds advice if a running
-// member has locked the directory.
-func DirError(err error) error {
-	if errors.Is(err, storage.ErrLocked) {
-		return Failuref("%w: the member is running; stop it first", err)
-	}
-	return Failure{Err: err}
-}

@@ -8,7 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/server/hint"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -41,7 +41,7 @@ func (e NoMatchError) Is(target error) bool { return target == client.ErrNoData 
 // HintedError is the error of a command whose arguments select nothing, with the queries to try instead.
 type HintedError struct {
 	Err   error
-	Hints map[string]hint.Hint // by argument
+	Hints map[string]queryhint.Hint // by argument
 
 	// IsExplained reports that the error, or a warning before it, has the sentence of a hint.
 	IsExplained bool
@@ -55,7 +55,7 @@ func (e HintedError) Unwrap() error { return e.Err }
 //
 // It takes the hints from each api.HintError in err. Where a response cannot have one, it calls ask,
 // which returns the hint for a selector that matches no metric.
-func WithHints(ctx context.Context, args []string, err error, ask func(context.Context, window.Selector) (hint.Hint, bool)) error {
+func WithHints(ctx context.Context, args []string, err error, ask func(context.Context, window.Selector) (queryhint.Hint, bool)) error {
 	empty, isEmpty := errors.AsType[EmptyWindowError](err)
 	isUnknown := errors.Is(err, window.ErrUnknownMetric)
 	isUnlisted := errors.As(err, new(NoMatchError))
@@ -66,14 +66,14 @@ func WithHints(ctx context.Context, args []string, err error, ask func(context.C
 	ctx, cancel := context.WithTimeout(ctx, diagnoseTimeout)
 	defer cancel()
 
-	hinted := HintedError{Err: err, Hints: make(map[string]hint.Hint)}
+	hinted := HintedError{Err: err, Hints: make(map[string]queryhint.Hint)}
 	for _, arg := range args {
 		sel, parseErr := window.ParseSelector(arg)
 		if parseErr != nil || isEmpty && sel.String() != string(empty.Metric) {
 			continue
 		}
 
-		h, ok := hint.FromProto(findHint(err, sel))
+		h, ok := queryhint.FromProto(findHint(err, sel))
 		switch {
 		case ok:
 			hinted.IsExplained = !isUnlisted
@@ -110,10 +110,10 @@ func findHint(err error, sel window.Selector) *dmtv1.Hint {
 
 // AskForHint returns the cluster's hint for a selector that matches no metric. Hints are optional, so a failed
 // request only results in false.
-func AskForHint(ctx context.Context, cl *client.Client, sel window.Selector) (hint.Hint, bool) {
+func AskForHint(ctx context.Context, cl *client.Client, sel window.Selector) (queryhint.Hint, bool) {
 	res, err := clienthook.Of(cl).Metrics(ctx, &dmtv1.MetricsRequest{Read: window.Stale.String(), Selector: sel.String()})
 	if err != nil || len(res.GetMetrics()) > 0 {
-		return hint.Hint{}, false
+		return queryhint.Hint{}, false
 	}
-	return hint.FromProto(res.GetHint())
+	return queryhint.FromProto(res.GetHint())
 }

@@ -10,6 +10,10 @@ import (
 // Discard is a no-op logger, for clients whose errors the command reports itself.
 var Discard = slog.New(slog.DiscardHandler)
 
+// ProgressLogger returns a logger that prints migration progress to stderr, for commands that have
+// no log.
+func ProgressLogger(s Streams) *slog.Logger { return slog.New(slog.NewTextHandler(s.Err, nil)) }
+
 // LogFlags are the level and the format of the log on stderr.
 type LogFlags struct {
 	level, format string

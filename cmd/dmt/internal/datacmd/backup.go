@@ -181,7 +181,7 @@ func receiveBackup(
 		return b, err
 	}
 
-	cli.AnnounceConversion(s, f.Name())
+	AnnounceConversion(s, f.Name())
 	r, err := storage.CheckFile(ctx, f.Name(), func(n uint64) { op.Report("checking", cli.WithThousands(n)+" records") })
 	if err == nil && len(r.Damaged) > 0 {
 		err = fmt.Errorf("member %s sent a corrupt backup: %w; run \"dmt verify\", and take the backup from another member; "+

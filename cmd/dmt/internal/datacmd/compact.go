@@ -106,12 +106,12 @@ func compactDir(ctx context.Context, s cli.Streams, a *compactArgs) ([]*dmtv1.Co
 		// Migrate the file here, to show progress. raftfsm.CompactDir would migrate it silently.
 		if raftfsm.NeedsMigration(a.dir) {
 			if err := storage.Migrate(ctx, stateFile(a.dir), cli.ProgressLogger(s)); err != nil {
-				return cli.DirError(err)
+				return dirError(err)
 			}
 		}
 
 		if r, err = raftfsm.CompactDir(a.dir); err != nil {
-			return cli.DirError(err)
+			return dirError(err)
 		}
 		return nil
 	})

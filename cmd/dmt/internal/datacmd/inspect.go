@@ -83,11 +83,11 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 		a.file = stateFile(a.file)
 	}
 
-	cli.AnnounceConversion(s, a.file)
+	AnnounceConversion(s, a.file)
 	var report storage.Report
 	err = a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
 		if report, err = storage.CheckFile(ctx, a.file, op.RecordCounter(a.file)); err != nil {
-			return cli.DirError(err)
+			return dirError(err)
 		}
 		return nil
 	})
@@ -98,7 +98,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 	if len(report.Damaged) > 0 {
 		return cli.Failuref("%s: %d corrupt records, first: %w", a.file, len(report.Damaged)+report.More, report.Damaged[0])
 	}
-	db, cluster, err := cli.OpenBackup(a.file)
+	db, cluster, err := OpenBackup(a.file)
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ func runInspect(ctx context.Context, s cli.Streams, a *inspectArgs) (err error) 
 func inspectFile(ctx context.Context, s cli.Streams, a *inspectArgs, db *storage.DB, cluster storage.Cluster, state storage.FlushedState) error {
 	stored, _, err := db.Metrics(ctx, nil, storage.Filter{})
 	if err != nil {
-		return cli.BackupError(a.file, err)
+		return BackupError(a.file, err)
 	}
 	m := storedFileToProto(db, cluster, state, stored)
 	metrics := cli.MetricsTable(&a.Output, m.GetMetrics())
@@ -193,7 +193,7 @@ func inspectMetric(ctx context.Context, s cli.Streams, a *inspectArgs, db *stora
 		return a.writeSketch(&w, r, !isSingle)
 	})
 	if err != nil {
-		return cli.BackupError(a.file, err)
+		return BackupError(a.file, err)
 	}
 	if err := errors.Join(w.Flush(), buffered.Flush()); err != nil || found {
 		return err

@@ -93,7 +93,7 @@ use "dmt restore DIR/group-0/state.db --dir NEW --accept-damage" instead.`,
 
 func runRecover(ctx context.Context, s cli.Streams, a *recoverArgs) error {
 	o := raftfsm.RecoverOptions{DryRun: true, AcceptDamage: a.acceptCorruption}
-	cli.AnnounceConversion(s, stateFile(a.dir))
+	AnnounceConversion(s, stateFile(a.dir))
 	r, err := recoverDir(ctx, s, a, o)
 	if err != nil {
 		return err
@@ -148,7 +148,7 @@ func recoverError(err error, dir string) error {
 	if errors.Is(err, raftfsm.ErrDamaged) || errors.Is(err, fileops.ErrPages) || errors.As(err, new(*storage.DamagedError)) {
 		return cli.Failuref("%w; if there is no better survivor, %s", err, restoreAdvice(dir))
 	}
-	return cli.DirError(err)
+	return dirError(err)
 }
 
 func restoreAdvice(dir string) string {

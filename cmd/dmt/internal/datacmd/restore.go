@@ -93,7 +93,7 @@ latest accepts values, and all raise that alarm.`,
 			switch {
 			case !a.stdin:
 				a.file = args[0]
-				cli.AnnounceConversion(s, a.file)
+				AnnounceConversion(s, a.file)
 			case s.InTerminal:
 				return cli.Usagef("--stdin needs a pipe or a file, but standard input is a terminal")
 			default:
@@ -162,7 +162,7 @@ func restoreDir(ctx context.Context, s cli.Streams, op *cli.Operation, a *restor
 	case errors.Is(err, raftfsm.ErrDamaged):
 		return r, cli.Failuref("%w; if there is no intact backup, --accept-damage restores the readable part of a damaged one", err)
 	case err != nil:
-		return r, cli.DirError(err)
+		return r, dirError(err)
 	}
 	return r, nil
 }

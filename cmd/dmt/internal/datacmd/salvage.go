@@ -106,14 +106,14 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 		return err
 	}
 	a.progress.Streams = s
-	cli.AnnounceConversion(s, stateFile(a.dir))
+	AnnounceConversion(s, stateFile(a.dir))
 	found, err := raftfsm.OpenSalvage(ctx, a.dir, func(n uint64) {
 		if n%(1<<10) == 0 {
 			a.progress.Update(a.dir, cli.WithThousands(n)+" log entries read")
 		}
 	})
 	if err != nil {
-		return cli.DirError(err)
+		return dirError(err)
 	}
 	defer func() { err = errors.Join(err, found.Close()) }()
 

@@ -317,11 +317,11 @@ func verificationError(v *dmtv1.VerificationResponse) error {
 // verifyDir checks the data directory of a stopped member.
 func verifyDir(ctx context.Context, s cli.Streams, a *verifyArgs) error {
 	began := time.Now()
-	cli.AnnounceConversion(s, stateFile(a.dir))
+	AnnounceConversion(s, stateFile(a.dir))
 	var r raftfsm.DirReport
 	err := a.stall.RunOffline(ctx, s, func(ctx context.Context, op *cli.Operation) (err error) {
 		if r, err = raftfsm.CheckDir(ctx, a.dir, op.RecordCounter(a.dir)); err != nil {
-			return cli.DirError(err)
+			return dirError(err)
 		}
 		return nil
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/server/hint"
@@ -174,7 +175,7 @@ func warnOfPromQLMeaning(ctx context.Context, s cli.Streams, c *client.Client, s
 	}
 
 	// warnOfOtherLabelSets covers a hint that only adds a star. One that omits conditions would select too much.
-	if h, ok := hint.FromProto(res.GetHint()); ok && h.Reason != hint.FurtherLabels && h.Reason != hint.UnmetConditions {
+	if h, ok := queryhint.FromProto(res.GetHint()); ok && h.Reason != queryhint.FurtherLabels && h.Reason != queryhint.UnmetConditions {
 		cli.Notef(s.Err, "warning: %s", suggest.Sentence(h))
 	}
 }

@@ -9,8 +9,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
-	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -24,9 +24,9 @@ func isSourceFlag(name string) bool {
 }
 
 // findHint returns a hint if the cluster has no metric for sel.
-func (l *commandLine) findHint(ctx context.Context, sel window.Selector) (h hint.Hint, ok bool) {
+func (l *commandLine) findHint(ctx context.Context, sel window.Selector) (h queryhint.Hint, ok bool) {
 	if l.has("quarantined") { // listings omit quarantined values
-		return hint.Hint{}, false
+		return queryhint.Hint{}, false
 	}
 
 	l.withClient(ctx, func(c *client.Client) { h, ok = cli.AskForHint(ctx, c, sel) })

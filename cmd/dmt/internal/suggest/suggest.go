@@ -14,10 +14,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
-	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -60,7 +60,7 @@ func Report(ctx context.Context, w io.Writer, cmd *cobra.Command, words []string
 }
 
 // Sentence returns a hint for a command that continues, with a selector and nodes for the shell.
-func Sentence(h hint.Hint) string {
+func Sentence(h queryhint.Hint) string {
 	if h.Query.Approximate || len(h.Query.Exclude) > 0 || h.Query.AtMost != "" {
 		return h.Message // the selector and the nodes would select more than was meant
 	}

@@ -7,15 +7,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
-	"github.com/distributed-median-tracker/dmt/internal/server/hint"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func TestReport_OmitsAConditionOnlyInAReadOnlyCommand(t *testing.T) {
 	const selector = `x{route="/pya"}`
 	wider := translate.Query{Name: "x", Omitted: window.Equalities(window.Label{Name: "route", Value: "/pya"})}
-	err := cli.HintedError{Err: window.ErrUnknownMetric, Hints: map[string]hint.Hint{selector: {Query: wider}}}
+	err := cli.HintedError{Err: window.ErrUnknownMetric, Hints: map[string]queryhint.Hint{selector: {Query: wider}}}
 
 	for kind, want := range map[cli.CommandKind]bool{cli.ReadOnly: true, cli.Changes: false, cli.ChangesNamed: false} {
 		cmd := &cobra.Command{Use: "command METRIC"}

@@ -7,6 +7,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/queryhint"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -21,20 +22,20 @@ func TestProto_KeepsTheQuery(t *testing.T) {
 		want.Query = want.Query.ResolveNodes(nil)
 		want.Query.Omitted = []window.Condition{window.NewCondition("env", window.OpNotMatch, "p.*")}
 
-		got, ok := FromProto(want.Proto())
-		if !ok || got.String() != want.String() || got.Given != text || got.Reason != PromQL {
+		got, ok := queryhint.FromProto(want.Proto())
+		if !ok || got.String() != want.String() || got.Given != text || got.Reason != queryhint.PromQL {
 			t.Errorf("FromProto for %s = %v, %t; want %v", text, got, ok, want)
 		}
 	}
 
-	if h, ok := FromProto(nil); ok {
+	if h, ok := queryhint.FromProto(nil); ok {
 		t.Errorf("FromProto(nil) = %v, want no hint", h)
 	}
 }
 
 func TestProto_IsOmittedFromAnErrorThatCannotHoldIt(t *testing.T) {
 	for given, wantsHint := range map[string]bool{"x[5m]": true, "x\xff": false, strings.Repeat("x", 2000): false} {
-		h := Hint{Given: given, Query: translate.Query{Name: "x"}}
+		h := queryhint.Hint{Given: given, Query: translate.Query{Name: "x"}}
 		detail, _ := api.FromError(api.Error(connect.CodeNotFound, api.ErrorDetail{Hint: h.Proto()}, "failed"))
 		if hasHint := detail.GetHint() != nil; hasHint != wantsHint {
 			t.Errorf("the error for %.20q has a hint: %t, want %t", given, hasHint, wantsHint)

@@ -1,4 +1,6 @@
-package hint
+// Package queryhint has the query that a member suggests for one that selects nothing, and its form in the API.
+// Package hint of the server finds it.
+package queryhint
 
 import (
 	"time"
@@ -6,6 +8,31 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// Hint is a query to try instead of the user's.
+type Hint struct {
+	Given   string // the user's selector, in canonical form if it is valid
+	Reason  Reason
+	Message string // the reason, for people
+	Query   translate.Query
+}
+
+// String returns the hint as a part of an error or a warning.
+func (h Hint) String() string { return h.Message + "; query " + h.Query.String() }
+
+// Reason tells why the user's query fails. It is a part of the API.
+type Reason string
+
+// The reasons of hints.
+const (
+	FurtherLabels   Reason = "further_labels"   // the selector lacks a *
+	NodeLabel       Reason = "node_label"       // it treats the node as a label
+	HistogramSeries Reason = "histogram_series" // it names x_bucket, x_count or x_sum
+	QuantileLabel   Reason = "quantile_label"   // it treats the quantile as a label
+	PrometheusName  Reason = "prometheus_name"  // its name has the suffix of a unit
+	UnmetConditions Reason = "unmet_conditions" // no metric meets some of its conditions
+	PromQL          Reason = "promql"           // it is an expression
 )
 
 // Proto returns the hint for the API, which has no fields for Query.Suffix and Query.Top.
