@@ -78,3 +78,25 @@ func TestMigration_OnlyWhereItIsDocumented(t *testing.T) {
 		})
 	}
 }
+
+// An empty cluster exports the same bytes as it has loaded. The script released_export has older exports.
+func TestReleased_ExportLoadsWhole(t *testing.T) {
+	t.Parallel()
+	for _, release := range []string{"1218fc4c", "edfd3f51"} {
+		dir := testenv.Unpack(t, "../../client/testdata/released/"+release+".tar.gz")
+		addr := localCluster(t, "--members", "1")[0]
+
+		for _, name := range []string{"rtt", "coarse", "layered"} {
+			file := filepath.Join(dir, "exports", name+".jsonl")
+			want, err := os.ReadFile(file)
+			check(t, err)
+
+			if code, _, stderr := runAt(t, addr, cli.Streams{}, "load", file); code != cli.ExitOK {
+				t.Errorf("load of %s of %s exits with %d: %s", name, release, code, stderr)
+			}
+			if _, got, stderr := runAt(t, addr, cli.Streams{}, "export", name+"{*}"); got != string(want) || got == "" {
+				t.Errorf("export of %s of %s = %.300s%s, want %.300s", name, release, got, stderr, want)
+			}
+		}
+	}
+}

@@ -170,11 +170,14 @@ func readText(t *testing.T, file string) string {
 
 // The files of each release can be opened and give the same results as in that release. The
 // archives are named by commit: f6bf85f is version 0.1.0, 0ed33a2 is 0.2.0, b4e226e5 is 0.3.0,
-// 11b410ee is 0.4.0, and 6a93ed0d is 0.6.0. The files of 0.5.0 were written shortly before that release,
-// and those of bf724f9e before 0.11.0.
+// 11b410ee is 0.4.0, 6a93ed0d is 0.6.0, 1218fc4c is 0.10.2, and edfd3f51 is 0.11.0. The files of 0.5.0 were
+// written shortly before that release, and those of bf724f9e before 0.11.0.
 func TestReleased_OpensWhole(t *testing.T) {
 	t.Parallel()
-	for release, version := range map[string]int{"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3, "11b410ee": 4, "0.5.0": 5, "6a93ed0d": 6, "bf724f9e": 7} {
+	versions := map[string]int{
+		"f6bf85f": 1, "0ed33a2": 2, "b4e226e5": 3, "11b410ee": 4, "0.5.0": 5, "6a93ed0d": 6, "1218fc4c": 6, "bf724f9e": 7, "edfd3f51": 7,
+	}
+	for release, version := range versions {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := openSample(t, release, version)

@@ -5,6 +5,7 @@
 # span and an OTLP stream. Builds with version 3 add histograms with explicit buckets, in enough
 # label sets for totals. Builds with version 4 add a stream whose checkpoint holds a jump.
 # Builds with version 5 add an archive of past label sets and nodes, and retention rules.
+# Builds of 0.10 and later add exports for TestReleased_ExportLoadsWhole.
 # Builds with version 7 add an erased label set and node, and the pending samples of a classic histogram.
 set -eu
 dmt=$(realpath "$1")
@@ -120,6 +121,15 @@ if "$dmt" explain --help >/dev/null 2>&1; then
 	total 5 90300 >after-jump.json
 	echo '{"metric":"jump"}' >>queries
 	extras="$extras after-jump.json"
+fi
+if "$dmt" version | grep -q '^dmt 0\.[1-9][0-9]'; then
+	post /v1/metrics '{"resourceMetrics":[{"resource":{"attributes":[{"key":"host.name","value":{"stringValue":"a"}}]},
+		"scopeMetrics":[{"metrics":[{"name":"layered","unit":"s","histogram":{"aggregationTemporality":2,"dataPoints":[
+		{"startTimeUnixNano":"1795428000000000000","timeUnixNano":"1795428009000000000",
+		"count":"6","sum":5.5,"explicitBounds":[0.5,1],"bucketCounts":["2","3","1"]}]}}]}]}]}'
+	mkdir exports
+	for name in rtt coarse layered; do "$dmt" export "$name{*}" --save "exports/$name.jsonl"; done
+	extras="$extras exports"
 fi
 if "$dmt" status | grep -q '^format  *[1-9][0-9]'; then
 	"$dmt" add 'size{kind="erased"}' 1000 2000 --node erased
