@@ -32,6 +32,7 @@ func TestMain(m *testing.M) {
 	testenv.ReduceGC()
 	if seedRuntime != nil {
 		debug.SetGCPercent(-1) // the collector reorders goroutines by real time
+		testenv.IgnoreMemory()
 	}
 	goleak.VerifyTestMain(m)
 }
