@@ -2,9 +2,10 @@ package client
 
 import (
 	"context"
+	"mime"
 	"net/http"
 	"path"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"connectrpc.com/connect"
@@ -21,48 +22,20 @@ const releaseLifetime = time.Minute
 
 // memberRelease is the client's knowledge of a member's release.
 type memberRelease struct {
-	mu          sync.Mutex // guards the fields below
-	omitsHeader bool       // the latest response had no release.Header
-	confirmedAt time.Time  // when the member last showed a supported release; zero if unknown
+	confirmedAt atomic.Pointer[time.Time] // of the latest result; nil unless it stated a supported release
 }
 
-// observe records whether a response has stated a supported release.
-func (r *memberRelease) observe(hasHeader bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch {
-	case hasHeader:
-		r.confirmedAt = time.Now()
-	case !r.omitsHeader:
-		r.confirmedAt = time.Time{} // another process may have taken over the address
-	}
-	r.omitsHeader = !hasHeader
-}
-
-func (r *memberRelease) confirm() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.confirmedAt = time.Now()
-}
-
-// needsCheck reports whether the member must be asked for its version. A read need not wait for that, unless its
-// response will lack the header.
-func (r *memberRelease) needsCheck(isCommand bool) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return (isCommand || r.omitsHeader) && time.Since(r.confirmedAt) >= releaseLifetime
+func (r *memberRelease) isConfirmed() bool {
+	at := r.confirmedAt.Load()
+	return at != nil && time.Since(*at) < releaseLifetime
 }
 
 // Do implements HTTPClient. It refuses a member that is older than release.OldestPeer, which would ignore fields of
-// the request. A command is refused before it is sent, and a read before its response is used.
+// the request. A command is refused before it is sent, and a read before its result is used.
 func (m *member) Do(r *http.Request) (*http.Response, error) {
-	// An operator needs the status and a backup before an upgrade. Every release understands a recorder's batches,
-	// and a refusal would drop them.
-	method := path.Base(r.URL.Path)
+	// Every release understands a recorder's batches, and a refusal would drop them.
 	info, _ := r.Context().Value(attemptKey{}).(attemptInfo)
-	isChecked := method != "Status" && method != "Backup" && !info.isBackground
-
-	if isChecked && m.release.needsCheck(info.isCommand) {
+	if info.isCommand && !info.isBackground && !m.release.isConfirmed() {
 		if err := m.checkRelease(r.Context(), info); err != nil {
 			_ = r.Body.Close() // nothing was read
 			return nil, err
@@ -70,54 +43,47 @@ func (m *member) Do(r *http.Request) (*http.Response, error) {
 	}
 
 	// No release states itself in the response to a batch.
+	method := path.Base(r.URL.Path)
 	res, err := m.send(r)
-	if err != nil || method == "Ingest" || isDenialOrOutage(res.StatusCode) {
+	if err != nil || method == "Ingest" || !holdsResult(res) {
 		return res, err
 	}
 
-	// Check errors too: an ignored field can cause one, such as an unknown metric.
-	m.release.observe(release.CheckPeer(m.baseURL, res.Header.Get(release.Header)) == nil)
-	if isChecked && !info.isCommand && m.release.needsCheck(false) {
-		if err := m.checkRelease(r.Context(), info); err != nil {
-			_ = res.Body.Close() // the response is of no use
-			return nil, err
-		}
+	err = release.CheckPeer(m.baseURL, res.Header.Get(release.Header))
+	if err == nil {
+		m.release.confirmedAt.Store(new(time.Now()))
+		return res, nil
+	}
+	m.release.confirmedAt.Store(nil)
+
+	switch {
+	case info.isReleaseCheck:
+		err = api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld}, "%v", err)
+	case info.isCommand, info.isBackground, method == "Status", method == "Backup":
+		// A command has already taken effect. An operator needs the status and a backup before an upgrade.
+		return res, nil
+	default:
+		// A member's middleware denies a stream with the status 200, and without the header.
+		err = m.checkRelease(r.Context(), info)
+	}
+	if err != nil {
+		_ = res.Body.Close() // the response is of no use
+		return nil, err
 	}
 	return res, nil
 }
 
-// checkRelease asks m for its version. info describes the attempt that waits for the result.
+// checkRelease fails unless a response of m states a supported release. info describes the attempt that waits for it.
 func (m *member) checkRelease(ctx context.Context, info attemptInfo) error {
-	ctx = context.WithValue(ctx, attemptKey{}, attemptInfo{Options: attempt.Options{
-		Limit: info.Limit, Delays: info.Delays, QueueMovedAt: info.QueueMovedAt,
-	}})
-	status, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactNone)})
-	if err != nil || !m.release.needsCheck(true) { // the response may have had the header
-		return err
-	}
-
-	// Unlike a member that sends the header, this one forwards commands to a leader of any release.
-	err = release.CheckPeer(m.baseURL, status.GetVersion())
-	for _, peer := range status.GetMembers() {
-		if err == nil && peer.GetLeader() && peer.GetVersion() != "" {
-			err = release.CheckPeer("the leader "+peer.GetId(), peer.GetVersion())
-		}
-	}
-	if err != nil {
-		return api.Error(connect.CodeFailedPrecondition, api.ErrorDetail{Reason: api.ReasonMemberTooOld}, "%v", err)
-	}
-
-	m.release.confirm()
-	return nil
+	options := attempt.Options{Limit: info.Limit, Delays: info.Delays, QueueMovedAt: info.QueueMovedAt}
+	ctx = context.WithValue(ctx, attemptKey{}, attemptInfo{Options: options, isReleaseCheck: true})
+	_, err := m.Status(ctx, &dmtv1.StatusRequest{Clusters: new(api.ContactNone)})
+	return err
 }
 
-// isDenialOrOutage reports whether an HTTP status holds no result. A proxy or a current member may send such a
-// response without release.Header.
-func isDenialOrOutage(status int) bool {
-	switch status {
-	case http.StatusUnauthorized, http.StatusForbidden, http.StatusTooManyRequests,
-		http.StatusBadGateway, http.StatusServiceUnavailable, http.StatusGatewayTimeout:
-		return true
-	}
-	return false
+// holdsResult reports whether a response has the result of an RPC. "Not found" is one, because an ignored field can
+// cause it. Other errors may lack release.Header, because a proxy or a member's middleware sends them too.
+func holdsResult(res *http.Response) bool {
+	mediaType, _, _ := mime.ParseMediaType(res.Header.Get("Content-Type")) // an invalid type is none
+	return res.StatusCode == http.StatusOK || res.StatusCode == http.StatusNotFound && mediaType == "application/json"
 }

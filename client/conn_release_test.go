@@ -19,18 +19,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// releasedMember is a fake member that states its version only in its status.
-type releasedMember struct {
-	*fakeCluster
-	version, leaderVersion string
-}
-
-func (m releasedMember) Status(ctx context.Context, r *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
-	res, err := m.fakeCluster.Status(ctx, r)
-	res.Version = m.version
-	res.Members = append(res.Members, &dmtv1.Member{Id: "m2", Leader: true, Version: m.leaderVersion})
-	return res, err
-}
+// releasedMember is a fake member with the further calls that these tests need.
+type releasedMember struct{ *fakeCluster }
 
 func (releasedMember) Watch(_ context.Context, _ *dmtv1.WatchRequest, s *connect.ServerStream[dmtv1.WatchResponse]) error {
 	return s.Send(&dmtv1.WatchResponse{Answer: api.AnswerToProto(window.Answer{Metric: "m"})})
@@ -40,10 +30,16 @@ func (releasedMember) Settled(context.Context, *dmtv1.SettledRequest) (*dmtv1.Se
 	return new(dmtv1.SettledResponse), nil
 }
 
+// serveRelease serves f at the hosts, with the header of the given release, or without one.
 func (w *fakeNetwork) serveRelease(f *fakeCluster, version string, hosts ...string) {
+	_, handler := dmtv1connect.NewTrackerHandler(releasedMember{f})
 	for _, host := range hosts {
-		_, handler := dmtv1connect.NewTrackerHandler(releasedMember{fakeCluster: f, version: version})
-		w.serveHTTP(host, handler)
+		w.serveHTTP(host, http.HandlerFunc(func(res http.ResponseWriter, r *http.Request) {
+			if version != "" {
+				res.Header().Set(release.Header, version)
+			}
+			handler.ServeHTTP(res, r)
+		}))
 	}
 }
 
@@ -60,12 +56,12 @@ func TestRelease_RefusesOldMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, cluster, w := newTestClient(t, Options{})
 		ctx := t.Context()
-		w.serveRelease(cluster, "0.10.2", "a:1")
+		w.serveRelease(cluster, release.OldestPeer, "a:1")
 		load, err := c.Load(ctx, [16]byte{1}, LoadOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.serveRelease(cluster, "0.10.0+82f2bdb3", "a:1", "b:1", "c:1")
+		w.serveRelease(cluster, "", "a:1", "b:1", "c:1")
 		time.Sleep(releaseLifetime)
 
 		// A recorder's values still arrive.
@@ -74,8 +70,8 @@ func TestRelease_RefusesOldMembers(t *testing.T) {
 
 		f := func(call string, err error) {
 			t.Helper()
-			if !isRefusedFor(err, api.ReasonMemberTooOld) || !strings.Contains(err.Error(), `runs version "0.10.0+82f2bdb3"`) {
-				t.Errorf("%s = %v, want member_too_old with the version", call, err)
+			if !isRefusedFor(err, api.ReasonMemberTooOld) || !strings.Contains(err.Error(), "runs an old release") {
+				t.Errorf("%s = %v, want member_too_old", call, err)
 			}
 		}
 		q := window.Query{Metric: "m"}
@@ -83,8 +79,6 @@ func TestRelease_RefusesOldMembers(t *testing.T) {
 		f("Query", err)
 		_, err = c.Query(ctx, window.Query{Metric: "unknown"})
 		f("Query of an unknown metric", err)
-		_, err = c.Tokens(ctx)
-		f("Tokens, which the member lacks", err)
 		f("QueryStream", firstError(c.QueryStream(ctx, q)))
 		f("Sketches", firstError(c.Sketches(ctx, q)))
 		f("Watch", firstError(c.Watch(ctx, q, WatchOptions{})))
@@ -107,34 +101,13 @@ func TestRelease_RefusesOldMembers(t *testing.T) {
 	})
 }
 
-func TestRelease_RefusesAnOldLeaderUnlessTheMemberIsCurrent(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c, cluster, w := newTestClient(t, Options{})
-		follower := releasedMember{cluster, "0.10.2", "0.9.0"}
-		_, handler := dmtv1connect.NewTrackerHandler(follower)
-		for _, host := range []string{"a:1", "b:1", "c:1"} {
-			w.serveHTTP(host, handler)
-		}
-		_, err := c.Delete(t.Context(), Deletion{Metric: "m"})
-		if !isRefusedFor(err, api.ReasonMemberTooOld) || !strings.Contains(err.Error(), "the leader m2") {
-			t.Errorf("Delete = %v, want member_too_old for the leader", err)
-		}
-
-		// A current member checks its peers itself.
-		w.serve("a:1", follower)
-		if _, err := c.Delete(t.Context(), Deletion{Metric: "m"}); err != nil {
-			t.Errorf("Delete at a current member = %v, want no error", err)
-		}
-	})
-}
-
 func TestRelease_TriesTheOtherMembers(t *testing.T) {
 	t.Parallel()
 	f := func(name string, call func(context.Context, *Client) error) {
 		synctest.Test(t, func(t *testing.T) {
 			c, cluster, w := newTestClient(t, Options{})
-			w.serveRelease(cluster, "0.5.0", "a:1", "b:1")
+			w.serveRelease(cluster, "", "a:1")
+			w.serveRelease(cluster, "0.10.3", "b:1")
 			w.serveRelease(cluster, release.OldestPeer, "c:1")
 			if err := call(t.Context(), c); err != nil {
 				t.Errorf("%s = %v, want the response of the third member", name, err)
@@ -172,28 +145,36 @@ func TestRelease_AsksOnlyWhenNecessary(t *testing.T) {
 		time.Sleep(releaseLifetime)
 		f("a later command", command, 1)
 
-		time.Sleep(releaseLifetime)
-		read()
-		w.serveRelease(cluster, "0.10.2", "a:1")
-		f("the first read after a rollback", read, 1)
-		f("the second read", read, 0)
-		f("a command after it", command, 0)
-
-		// The check comes first from now on, so that it needs no second connection.
-		time.Sleep(releaseLifetime)
-		read()
-		if calls := w.calls[len(w.calls)-2:]; calls[0] != "a:1 Status" {
-			t.Errorf("a later read took the requests %q, want Status first", calls)
+		// A rollback ends the confirmation at the first result.
+		w.serveRelease(cluster, "", "a:1", "b:1", "c:1")
+		f("a read after a rollback", read, 3) // one for each member
+		sent := w.callCount("", "Delete")
+		command()
+		if n := w.callCount("", "Delete") - sent; n > 0 {
+			t.Errorf("%d commands were sent after the rollback, want 0", n)
 		}
-
-		w.serve("a:1", cluster)
-		read()
-		time.Sleep(releaseLifetime)
-		for _, host := range []string{"a:1", "b:1", "c:1"} {
-			w.serveHTTP(host, http.HandlerFunc(func(res http.ResponseWriter, _ *http.Request) { res.WriteHeader(http.StatusForbidden) }))
-		}
-		f("a denied read", read, 0)
 	})
+}
+
+// The error of a proxy has no header, and says nothing about the member's release.
+func TestRelease_KeepsTheErrorOfAProxy(t *testing.T) {
+	t.Parallel()
+	for _, status := range []int{http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound, http.StatusBadGateway} {
+		synctest.Test(t, func(t *testing.T) {
+			c, _, w := newTestClient(t, Options{})
+			for _, host := range []string{"a:1", "b:1", "c:1"} {
+				w.serveHTTP(host, http.HandlerFunc(func(res http.ResponseWriter, _ *http.Request) { http.Error(res, "proxy", status) }))
+			}
+
+			_, readErr := c.Query(t.Context(), window.Query{Metric: "m"})
+			_, commandErr := c.Delete(t.Context(), Deletion{Metric: "m"})
+			for _, err := range []error{readErr, commandErr} {
+				if err == nil || strings.Contains(err.Error(), "release") {
+					t.Errorf("call with the HTTP status %d = %v, want the proxy's error", status, err)
+				}
+			}
+		})
+	}
 }
 
 func TestRelease_SendsNoCommandWithoutAVersion(t *testing.T) {

@@ -44,6 +44,7 @@ type attemptInfo struct {
 	firstAttemptAt time.Time // zero unless the attempt retries a query or command
 	isCommand      bool      // the request has side effects; no streaming RPC has any
 	isBackground   bool      // the attempt delivers recorded values, and no caller waits for it
+	isReleaseCheck bool      // the request only tests whether the member states a supported release
 }
 
 // attemptFor returns the attempt of ctx, adapted to its request.

@@ -62,7 +62,7 @@ func withProtocol(name string, routes []route.Route) []route.Route {
 	return routes
 }
 
-// withReleaseHeader spares clients and gateways the request for this server's version. The response to a batch
+// withReleaseHeader states this server's release, without which clients and gateways refuse it. The response to a batch
 // omits the header, because headers are most of a small node's traffic.
 func withReleaseHeader(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
