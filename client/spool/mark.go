@@ -12,7 +12,8 @@ import (
 )
 
 // A full disk has no room for a commit, but it can rename a file. So the record.Mark of a spool file is a part of its
-// name: markedName, and then the mark's value in base64url. Older releases do not look for such a name.
+// name: markedName, and then the mark's value in base64url.
+// Beside a marked file, 0.11.0 leaves a blocker at FileName: a directory, or a link to its own directory.
 
 // markedName without a value is the name of a file that replaces a marked one, until that has been removed.
 const markedName = FileName + ".draining-"
@@ -86,14 +87,8 @@ func (f *spoolFile) Mark(m *record.Mark) error {
 	return f.syncName()
 }
 
-// syncName makes the name of the file durable. If the file is marked, it also puts a blocker at FileName: a directory, or
-// rather a link to one, which takes no block. An older release then fails to open the spool.
+// syncName makes the name of the file durable.
 func (f *spoolFile) syncName() error {
-	if f.name != FileName && os.Symlink(".", f.path(FileName)) != nil {
-		// The blocker may exist. If it cannot be created, an older release starts a new file, and leaves this one alone.
-		_ = os.Mkdir(f.path(FileName), 0o700)
-	}
-
 	if err := fileops.SyncDir(f.dir); err != nil {
 		return wrapError(fmt.Errorf("%s: %w", f.dir, err))
 	}

@@ -44,16 +44,6 @@ func mustLoad(t *testing.T, dir string) (record.Store, contents) {
 	return s, found
 }
 
-// isRefusedByOlderReleases opens the spool as they do.
-func isRefusedByOlderReleases(dir string) bool {
-	file, err := os.OpenFile(filepath.Join(dir, FileName), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return true
-	}
-	file.Close()
-	return false
-}
-
 // Each operation on a marked file ends at each of its syncs in turn. A restart then finds the records as they were before
 // or after it, and can go on from there.
 func TestMarkedFile_SurvivesACrashAtEachStep(t *testing.T) {
@@ -91,9 +81,6 @@ func TestMarkedFile_SurvivesACrashAtEachStep(t *testing.T) {
 				s, found := mustLoad(t, dir)
 				if err == nil || !slices.Equal(dump(found.Records), dump(before)) {
 					checkFound(t, found, operation.after...)
-				}
-				if isMarked := len(found.Records) == len(before); (isMarked || err == nil) && isRefusedByOlderReleases(dir) != isMarked {
-					t.Errorf("%s up to sync %d: refused by older releases = %v, want %v", name, failedSync, !isMarked, isMarked)
 				}
 
 				if err := errors.Join(s.Sync(), s.Mark(makeMark(3)), s.Close()); err != nil {
@@ -150,9 +137,14 @@ func TestLoad_AfterOthersHaveChangedAMarkedSpool(t *testing.T) {
 		}
 	}
 	f(func(marked, _ string) error { return os.Remove(marked) }, "")
-	f(func(_, blocker string) error { return os.Remove(blocker) }, "")
-	f(func(_, blocker string) error { return errors.Join(os.Remove(blocker), os.Mkdir(blocker, 0o700)) }, "")
+
+	// 0.11.0 leaves a blocker, and a client that loses the race for the lock leaves an empty file.
+	f(func(_, blocker string) error { return os.Symlink(".", blocker) }, "")
+	f(func(_, blocker string) error { return os.Mkdir(blocker, 0o700) }, "")
+	f(func(marked, blocker string) error { return errors.Join(os.Remove(marked), os.Symlink(".", blocker)) }, "")
+	f(func(_, blocker string) error { return os.WriteFile(blocker, nil, 0o600) }, "")
+
 	f(func(marked, _ string) error { return os.Rename(marked, marked+"A") }, "which values were sent")
 	f(func(marked, _ string) error { return os.Link(marked, marked+"A") }, "two spool files")
-	f(func(marked, blocker string) error { return errors.Join(os.Remove(blocker), os.Link(marked, blocker)) }, "two spool files")
+	f(func(marked, blocker string) error { return os.Link(marked, blocker) }, "two spool files")
 }
