@@ -194,18 +194,15 @@ func TestLoad_OtherSeriesNeedStrongEvidence(t *testing.T) {
 	o.load(`m{job="web"}`, 0, "repeat those", a)
 }
 
-// proxyWithoutCompareLoad forwards to addr, but gives CompareLoad a path that the member does not know, or an error.
-func proxyWithoutCompareLoad(t *testing.T, addr string, isBroken bool) string {
+// proxyWithoutCompareLoad forwards to addr, but answers CompareLoad with an error.
+func proxyWithoutCompareLoad(t *testing.T, addr string) string {
 	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: addr})
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == dmtv1connect.TrackerCompareLoadProcedure {
-			r.URL.Path += "Not"
-			if isBroken {
-				w.Header().Set("Content-Type", "application/json")
-				w.WriteHeader(http.StatusBadRequest)
-				_, _ = w.Write([]byte(`{"code":"failed_precondition"}`))
-				return
-			}
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusBadRequest)
+			_, _ = w.Write([]byte(`{"code":"failed_precondition"}`))
+			return
 		}
 		forward.ServeHTTP(w, r)
 	}))
@@ -216,25 +213,11 @@ func proxyWithoutCompareLoad(t *testing.T, addr string, isBroken bool) string {
 func TestLoad_FailedComparisonIsARefusal(t *testing.T) {
 	t.Parallel()
 	addr, _ := startSkewedServer(t)
-	o := overlapTest{t: t, addr: proxyWithoutCompareLoad(t, addr, true)}
+	o := overlapTest{t: t, addr: proxyWithoutCompareLoad(t, addr)}
 
 	name := o.file(randomRows("a", time.Hour, 1))
 	o.load("m", 0, "cannot check whether the rows are stored already", name)
 	o.load("m", 600, "", name, "--allow-overlap")
-}
-
-func TestLoad_ComparesAtAMemberWithoutTheCall(t *testing.T) {
-	t.Parallel()
-	addr, _ := startSkewedServer(t)
-	o := overlapTest{t: t, addr: proxyWithoutCompareLoad(t, addr, false)}
-	a := randomRows("a", time.Hour, 1)
-
-	o.load("m", 305, "", o.file(a[:305]))
-	o.load("m", 0, "repeat those", o.file(a[280:]))
-	o.load("m", 295, "", o.file(a[305:]))
-
-	o.run("quarantine", "m", "--node", "a", "--reason", "test", "--yes")
-	o.load("m", 0, "the metric has a quarantine", o.file(a[1:]))
 }
 
 func TestLoad_ComparesForATokenThatMayOnlyWrite(t *testing.T) {
@@ -249,10 +232,6 @@ func TestLoad_ComparesForATokenThatMayOnlyWrite(t *testing.T) {
 
 	o.load("m", 600, "", o.file(a), "--label-column", "route")
 	o.load("m", 0, "repeat those", o.file(a[1:]))
-
-	old := overlapTest{t, proxyWithoutCompareLoad(t, addr, false), o.flags}
-	old.load("m", 0, "only upgraded members", o.file(a[1:]))
-	old.load("m", 600, "", o.file(randomRows("b", time.Hour, 1)))
 
 	o.load("m", 600, "", o.file(randomRows("a", time.Hour, 2)))
 }

@@ -207,10 +207,6 @@ func (l *loader) takeCensus(ctx context.Context, f *loadFile, tiers window.Tiers
 			req.MergeToS = uint32(finest)
 
 			res, err := l.callCompareLoad(ctx, req)
-			if errors.Is(err, errTooOld) {
-				stored, err := l.fetchStoredTimes(ctx, spans)
-				return census{mayHaveSome: len(stored) > 0, lacksSome: len(stored) < len(spans)}, err
-			}
 			if err != nil {
 				return census{}, err
 			}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -169,91 +168,5 @@ func explainFailedComparison(err error) error {
 func (l *loader) callCompareLoad(ctx context.Context, req *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error) {
 	ctx, cancel := l.args.WithTimeout(ctx)
 	defer cancel()
-
-	if !l.lacksCompareLoad {
-		res, err := clienthook.Of(l.client).CompareLoad(ctx, req)
-		if refusal, ok := errors.AsType[*client.RefusedError](err); !ok || refusal.Reason != api.ReasonUnknownMethod {
-			return res, err
-		}
-		l.lacksCompareLoad = true
-	}
-
-	// Members of 0.10 lack the call. They can export their sketches instead, or tell a writer when they have values.
-	res, err := loadcheck.Answer(req, func(q window.Query, yield func(*dmtv1.BucketSketch) error) error {
-		return l.readStoredSketches(ctx, q, yield)
-	})
-	if cli.IsDenied(err) {
-		return l.fetchStoredRuns(ctx, req)
-	}
-	return res, err
-}
-
-// readStoredSketches is a loadcheck.Source. It fails if the export may lack values.
-func (l *loader) readStoredSketches(ctx context.Context, q window.Query, yield func(*dmtv1.BucketSketch) error) error {
-	l.missingClusters = nil
-	quarantines, err := l.client.Quarantines(ctx, window.Linearizable)
-	if err != nil {
-		return err
-	}
-
-	var yieldErr error
-	_, err = clienthook.Of(l.client).Sketches(ctx, q, func(part []clienthook.StoredSketch) bool {
-		for i := 0; i < len(part) && yieldErr == nil; i++ {
-			s := part[i]
-			b := loadcheck.BucketToProto(s.Node, overlap.Bucket{Span: window.Between(s.Start, s.Start.Add(s.Width)), Sketch: s.Sketch})
-			b.Metric = string(s.Metric)
-			yieldErr = yield(b)
-		}
-		return yieldErr == nil
-	})
-
-	switch {
-	case yieldErr != nil:
-		return yieldErr
-	case err != nil && !errors.Is(err, client.ErrNoData) && !errors.Is(err, client.ErrUnknownMetric):
-		return err
-	case len(l.missingClusters) > 0:
-		return cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("the gateway cannot use %s", strings.Join(l.missingClusters, ", "))}
-	case slices.ContainsFunc(quarantines, func(r client.QuarantineInfo) bool { return mayHideValues(r, q) }):
-		return errors.New("the metric has a quarantine, whose values only upgraded members and gateways can compare")
-	}
-	return nil
-}
-
-// mayHideValues reports whether a rule is a quarantine in force for the name and time of q.
-func mayHideValues(r client.QuarantineInfo, q window.Query) bool {
-	isOutside := !r.To.IsZero() && r.To.Unix() <= q.Span.From || r.From.Unix() >= q.Span.To
-	return r.Metric.Name() == q.Metric.Name() && !r.Release && r.Ended.IsZero() && !isOutside
-}
-
-var errTooOld = errors.New("only upgraded members and gateways can compare values for a token that may not read")
-
-// fetchStoredRuns answers a request without values, for a token that may only write.
-func (l *loader) fetchStoredRuns(ctx context.Context, req *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error) {
-	if len(req.GetAdded()) > 0 {
-		return nil, errTooOld
-	}
-	if len(req.GetNodes()) == 0 {
-		return &dmtv1.CompareLoadResponse{MayHaveValues: true}, nil
-	}
-
-	// The runs cover all label sets of each node, and all time from a week before the span.
-	span := window.Span{From: max(0, req.GetFrom()), To: max(1, req.GetTo())}.Outward(window.Day)
-	planRequest := &dmtv1.PlanImportRequest{Name: req.GetName(), From: span.From, To: span.To}
-	for _, node := range req.GetNodes() {
-		planRequest.Series = append(planRequest.Series, &dmtv1.SourceSeries{Metric: req.GetName(), Node: node})
-	}
-
-	plan, err := clienthook.Of(l.client).PlanImport(ctx, planRequest)
-	if refusal, ok := errors.AsType[*client.RefusedError](err); ok && refusal.Reason == api.ReasonGateway || err == nil && !plan.GetHasRuns() {
-		return nil, errTooOld
-	}
-
-	res := new(dmtv1.CompareLoadResponse)
-	for _, run := range plan.GetRuns() {
-		if i := int(run.GetSeries()); i < len(req.GetNodes()) && run.GetFrom() < run.GetTo() {
-			res.Stored = append(res.Stored, &dmtv1.NodeSpan{Node: req.GetNodes()[i], From: run.GetFrom(), To: min(run.GetTo(), window.MaxTime)})
-		}
-	}
-	return res, err
+	return clienthook.Of(l.client).CompareLoad(ctx, req)
 }
