@@ -88,11 +88,12 @@ func (f *fakeCluster) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.Stat
 		Members: []*dmtv1.Member{{Id: "m1", ClockSkewMs: -3}},
 		Version: release.Current,
 	}
+	res.WallClock = res.Clock
 	if f.agreesOnTime {
-		res.WallClock, res.ClockAgreed = res.Clock, new(true)
+		res.ClockAgreed = new(true)
 	}
 	if res.Clock.AsTime().Before(f.logFloor) {
-		res.WallClock, res.Clock = res.Clock, timestamppb.New(f.logFloor)
+		res.Clock = timestamppb.New(f.logFloor)
 		res.ClockAgreed = nil
 	}
 	return res, nil

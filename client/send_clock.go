@@ -17,10 +17,6 @@ const (
 	// skewWarningInterval is the minimum time between two warnings of a wrong clock.
 	skewWarningInterval = time.Hour
 
-	// maxIdleClockLag bounds the lag of the log clock, which is all that the status of 0.10.2 has. An idle leader
-	// advances it every few seconds.
-	maxIdleClockLag = 10 * time.Second
-
 	// agreementGrace is how long a client with a doubtful clock waits for the third voter after an outage. A longer
 	// time would delay such a client more while a voter is down.
 	agreementGrace = 5 * time.Second
@@ -148,13 +144,9 @@ func (s *sender) observeStatus(sent clockReading, res *dmtv1.StatusResponse) err
 	c := &s.nodeClock
 	hasLeader := res.GetLeaderId() != ""
 	sample := clockSample{clock: res.GetWallClock().AsTime(), isAgreed: res.GetClockAgreed(), logClock: res.GetClock().AsTime()}
-	if res.GetWallClock() == nil {
-		sample = clockSample{clock: res.GetClock().AsTime(), maxAge: maxIdleClockLag}
-	}
 
-	// Without a leader, the log clock stands still.
-	hasSample := hasLeader || res.GetWallClock() != nil
-	if hasSample && !s.observeClock(sent, sample) {
+	// A gateway that cannot reach its cluster has no clock.
+	if res.GetWallClock() != nil && !s.observeClock(sent, sample) {
 		return api.Error(connect.CodeUnavailable, api.ErrorDetail{Reason: api.ReasonTimeout}, "the local clock has jumped during the request")
 	}
 

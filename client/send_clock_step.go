@@ -85,8 +85,8 @@ func (s *sender) beginClockPeriod(now clockReading) {
 	}
 
 	// A step forward may be the end of a freeze, which leaves the earlier times right. It is a correction only if the
-	// clock was that far behind, or had an impossible time.
-	wasBehind := step <= -c.ahead+maxIdleClockLag && c.ahead < 0 || predatesDmt(now.wall.Add(-step).Unix(), now.wall)
+	// clock was that far behind, within the tolerances of the sample and the step, or had an impossible time.
+	wasBehind := step <= -c.ahead+2*api.MaxClockSkew && c.ahead < 0 || predatesDmt(now.wall.Add(-step).Unix(), now.wall)
 	for d := range s.listUncertainDeltas(undated) {
 		switch {
 		case step < 0:

@@ -48,22 +48,24 @@ func TestClockSkew_DelaysAreNoError(t *testing.T) {
 }
 
 func TestClockSkew_FirstWriteReportsIt(t *testing.T) {
-	f := func(lag time.Duration, leader string, want bool) {
+	f := func(lag time.Duration, hasClock, want bool) {
 		synctest.Test(t, func(t *testing.T) {
 			m := &scriptedMember{editStatus: func(res *dmtv1.StatusResponse) {
 				res.Clock.Seconds -= int64(lag.Seconds())
-				res.LeaderId = leader
+				if !hasClock {
+					res.Clock, res.WallClock = nil, nil
+				}
 			}}
 			err := m.connect(t).AddValuesAt(t.Context(), "m", "n", time.Unix(1000, 0), []int64{1}, nil)
 			if err != nil || (m.added[0].Clock.GetAheadMs() != 0) != want {
-				t.Errorf("lag %v, leader %q: sent %v, %v, want a report: %v", lag, leader, m.added, err, want)
+				t.Errorf("lag %v, clock %v: sent %v, %v, want a report: %v", lag, hasClock, m.added, err, want)
 			}
 		})
 	}
-	f(time.Minute, "m1", true)
-	f(-time.Minute, "m1", true)
-	f(10*time.Second, "m1", false)
-	f(time.Minute, "", false)
+	f(time.Minute, true, true)
+	f(-time.Minute, true, true)
+	f(4*time.Second, true, false)
+	f(time.Minute, false, false)
 }
 
 // After an outage, a client whose clock differs must not send its backlog before the third voter has started.
@@ -75,7 +77,7 @@ func TestClockSkew_WaitsBrieflyForAgreement(t *testing.T) {
 				res.Members = []*dmtv1.Member{{}, {}, {}}
 				res.Clock.Seconds += 3600
 				if time.Since(began) >= agreesAfter {
-					res.WallClock, res.ClockAgreed = res.Clock, new(true)
+					res.ClockAgreed = new(true)
 				}
 			}}
 			err := m.connect(t).AddValuesAt(t.Context(), "m", "n", time.Time{}, []int64{1}, nil)

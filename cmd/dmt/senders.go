@@ -14,7 +14,6 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display/senderview"
-	"github.com/distributed-median-tracker/dmt/internal/server/senders"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
@@ -76,9 +75,7 @@ and clock_ahead name a node with a wrong clock, and their lag is that clock's er
 
 func runSenders(ctx context.Context, s cli.Streams, a *sendersArgs) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		res, err := senders.Fetch(&dmtv1.SendersRequest{Name: a.name, Node: a.node}, func(req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
-			return clienthook.Of(c).Senders(ctx, req.GetName(), req.GetNode())
-		})
+		res, err := clienthook.Of(c).Senders(ctx, a.name, a.node)
 		if err != nil {
 			return err
 		}

@@ -146,15 +146,13 @@ func usageCSVTable(res *dmtv1.UsageResponse) cli.Table {
 		"own_nodes",
 	}}
 	for _, n := range res.GetNames() {
-		var growth, nodes string
-		if n.OwnNodes != nil {
-			nodes = fmt.Sprint(n.GetOwnNodes())
-		}
+		var growth string
 		if n.DailyGrowthBytes != nil {
 			growth = fmt.Sprint(n.GetDailyGrowthBytes())
 		}
 		t.Add(n.GetName(), fmt.Sprint(n.GetBytes()), growth, fmt.Sprint(n.GetLiveLabelSets()), fmt.Sprint(n.GetPastLabelSets()),
-			fmt.Sprint(n.GetLiveSeries()), fmt.Sprint(n.GetStreams()), n.GetTopLabel(), fmt.Sprint(n.GetTopLabelValues()), nodes)
+			fmt.Sprint(n.GetLiveSeries()), fmt.Sprint(n.GetStreams()), n.GetTopLabel(), fmt.Sprint(n.GetTopLabelValues()),
+			fmt.Sprint(n.GetOwnNodes()))
 	}
 	return t
 }

@@ -80,9 +80,7 @@ func OutliersAnswerToProto(o window.Outliers) *dmtv1.OutliersResponse {
 	for i, n := range o.List {
 		r.Outliers[i] = &dmtv1.Outlier{
 			Node: n.Node, Count: n.Count, Share: n.Share, Median: medianToProto(n.Median), Mads: floatToProto(n.Distance),
-		}
-		if !math.IsNaN(n.Gap) {
-			r.Outliers[i].Gap = new(n.Gap)
+			Gap: new(n.Gap),
 		}
 		if n.Shift.Defined() {
 			r.Outliers[i].Without, r.Outliers[i].Shift = medianToProto(n.Without), intervalToProto(n.Shift, coarse)
@@ -140,10 +138,7 @@ func OutliersAnswerFromProto(r *dmtv1.OutliersResponse) (window.Outliers, error)
 }
 
 func outlierFromProto(m *dmtv1.Outlier) (window.Outlier, error) {
-	n := window.Outlier{Node: m.GetNode(), Count: m.GetCount(), Share: m.GetShare(), Gap: math.NaN()}
-	if m.Gap != nil {
-		n.Gap = m.GetGap()
-	}
+	n := window.Outlier{Node: m.GetNode(), Count: m.GetCount(), Share: m.GetShare(), Gap: m.GetGap()}
 
 	var errs [4]error
 	n.Median, errs[0] = optionalEstimateFromProto("median.", m.GetMedian())

@@ -32,7 +32,7 @@ func sampleOutliers(t testing.TB) window.Outliers {
 				Node: "web-1", Count: 1 << 59, Share: 0.5, Median: wide, Without: certain, Distance: math.Inf(1), Gap: -1.5,
 				Shift: window.Interval{Value: math.Inf(-1), Lower: math.Inf(-1), Upper: -math.MaxFloat64},
 			},
-			{Node: "web-2", Count: 1, Share: 0x1p-60, Median: certain, Without: sketch.Estimate{Empty: true}, Shift: none, Distance: 2.5, Gap: math.NaN()},
+			{Node: "web-2", Count: 1, Share: 0x1p-60, Median: certain, Without: sketch.Estimate{Empty: true}, Shift: none, Distance: 2.5},
 		},
 	}
 }

@@ -28,11 +28,7 @@ func (s *Server) Status(ctx context.Context, req *dmtv1.StatusRequest) (*dmtv1.S
 		return s.localStatus(), nil
 	}
 
-	res := s.status(ctx, req.GetClusters())
-	if req.GetClusters() == api.ContactWrites {
-		res.MaxRequestsIsFinal = new(true)
-	}
-	return res, nil
+	return s.status(ctx, req.GetClusters()), nil
 }
 
 // statusProbesTimeout limits the calls of other members for one status. It leaves time for health checks after a

@@ -49,7 +49,6 @@ func (f *federationService) Identify(ctx context.Context, req *dmtv1.IdentifyReq
 	res := &dmtv1.IdentifyResponse{ClusterId: f.server.raftNode.ClusterID(), TokenName: auth.CallerOf(ctx).Name}
 	if req.GetWithStatus() {
 		res.Status = f.server.statusForCaller(ctx)
-		res.Status.MaxRequestsIsFinal = new(true)
 	}
 	return res, nil
 }

@@ -111,7 +111,6 @@ func TestSession_WorksOnAllMembersUntilItEnds(t *testing.T) {
 		v.open(c.Addr(2), "/usage?only=access", http.StatusNoContent)
 		v.open(c.Addr(2), "/login?to=/usage", http.StatusOK, "You are logged in with the token <strong>on-call")
 
-		v.client.Jar.SetCookies(&url.URL{Scheme: "http", Host: c.Addr(0)}, []*http.Cookie{{Name: "dmt_token", Value: secret}})
 		res, err := v.client.PostForm("http://"+c.Addr(2)+"/logout", nil)
 		v.want(res, err, http.StatusOK, []string{"You have logged out"})
 		if left := v.cookies(c.Addr(0)); len(left) > 0 {
@@ -216,22 +215,22 @@ func TestSession_DoesNotWorkForTheAPI(t *testing.T) {
 	})
 }
 
-// A member of 0.10 ignores a session. The login must say so, and not lead back to itself.
-func TestSession_LoginOfAGatewayNamesAnOlderCluster(t *testing.T) {
+// A proxy may drop the session on its way to a cluster. The login must say so, and not lead back to itself.
+func TestSession_LoginOfAGatewayFailsIfAClusterLacksIt(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		c := startCluster(t, 1)
 		admin := secure(t, c.Addr(0))[0]
 		forward := proxyTo(t, c.Addr(0))
-		older := serveInBubble(t, func(w http.ResponseWriter, r *http.Request) {
+		proxy := serveInBubble(t, func(w http.ResponseWriter, r *http.Request) {
 			if !strings.HasPrefix(r.Header.Get("Authorization"), "Bearer ") {
 				r.Header.Del("Authorization")
 			}
 			forward(w, r)
 		})
-		gateway := startGateway(t, func(o *server.GatewayOptions) { withCluster("c0", older)(o) })
+		gateway := startGateway(t, func(o *server.GatewayOptions) { withCluster("c0", proxy)(o) })
 
-		newVisitor(t).logIn(gateway.Addr(), admin.secret, "/", http.StatusUnauthorized, "members of the gateway's release")
+		newVisitor(t).logIn(gateway.Addr(), admin.secret, "/", http.StatusUnauthorized, "a cluster accepts no login")
 	})
 }
 

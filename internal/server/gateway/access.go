@@ -94,7 +94,7 @@ func (g *Clusters) CheckSession(r *http.Request, s auth.Session) (tokenName stri
 	if d, _ := api.FromError(err); d.GetReason() == api.ReasonNeedsCredentials {
 		// The cluster has not seen the session, or cannot use it.
 		return "", api.Error(connect.CodeUnauthenticated, api.Detail(d.GetReason(), "", ""),
-			"a cluster accepts no login: each needs this token, and members of the gateway's release")
+			"a cluster accepts no login: each needs this token, and a proxy before it must pass the header Authorization")
 	}
 	return "", err
 }

@@ -97,12 +97,9 @@ func (g *Clusters) ListSenders(ctx context.Context, req *dmtv1.SendersRequest) (
 		return nil, err
 	}
 	s := g.newSession(ctx, query.Request{Partial: req.GetPartial()})
-	fetch := func(c dmtv1connect.TrackerClient, ctx context.Context, req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
-		return senders.Fetch(req, func(req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) { return c.Senders(ctx, req) })
-	}
 
 	all := &dmtv1.SendersResponse{UnsearchableRows: new(uint32)}
-	err := callEach(ctx, s, query.Stale, req, fetch, func(name string, res *dmtv1.SendersResponse) {
+	err := callEach(ctx, s, query.Stale, req, dmtv1connect.TrackerClient.Senders, func(name string, res *dmtv1.SendersResponse) {
 		for _, m := range res.GetMembers() {
 			m.Id = name + "/" + m.GetId()
 		}

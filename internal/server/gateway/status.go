@@ -163,7 +163,6 @@ func summarise(res *dmtv1.StatusResponse, c *dmtv1.ClusterStatus) {
 		res.WallClock = own.GetWallClock()
 		res.ClusterFormat = own.GetClusterFormat()
 		if own != nil {
-			res.MaxRequestsIsFinal = own.MaxRequestsIsFinal
 			res.ClockAgreed = own.ClockAgreed
 		}
 	}

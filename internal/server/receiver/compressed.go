@@ -28,12 +28,11 @@ func (rc *Receiver) withReceivedBody(ctx context.Context, req *dmtv1.PeerExportR
 	}
 
 	return &dmtv1.PeerExportRequest{
-		Protocol:   req.GetProtocol(),
-		Prometheus: req.GetPrometheus(),
-		Json:       req.GetJson(),
-		Token:      req.GetToken(),
-		Encoding:   encoding,
-		Body:       body,
+		Protocol: req.GetProtocol(),
+		Json:     req.GetJson(),
+		Token:    req.GetToken(),
+		Encoding: encoding,
+		Body:     body,
 	}
 }
 

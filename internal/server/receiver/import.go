@@ -58,9 +58,7 @@ func (im *Importer) Load() *dmtv1.ImportLoadResponse {
 	index, _ := store.Applied()
 	head, limit := store.HeadBytes()
 	isBehind := im.past.IsArchivingBehind()
-
-	// A leader of 0.10.1 or 0.10.2 limits imports unless all members report Archives.
-	return &dmtv1.ImportLoadResponse{AppliedIndex: index, Busy: head > limit || isBehind, Archives: true}
+	return &dmtv1.ImportLoadResponse{AppliedIndex: index, Busy: head > limit || isBehind}
 }
 
 // Import stores a slice of past scrapes.

@@ -76,7 +76,6 @@ func (im *Importer) planAtLeader(ctx context.Context, req *dmtv1.PlanImportReque
 		return nil, err
 	}
 	if len(req.GetSeries()) > 0 {
-		res.HasRuns = true
 		res.Runs, err = im.listRuns(ctx, req, metric.Name(), isOther)
 		return res, err
 	}

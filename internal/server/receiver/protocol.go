@@ -125,7 +125,7 @@ func (rc *Receiver) GRPCHandler(p Protocol, procedure string, options ...connect
 // submitPayload stores a payload on the leader, and returns the response body. It retries during an
 // election.
 func (rc *Receiver) submitPayload(ctx context.Context, protocol *Protocol, p Payload) ([]byte, error) {
-	req := &dmtv1.PeerExportRequest{Protocol: protocol.Name, Body: p.Body, Json: p.JSON, Prometheus: protocol.Name == remoteWriteV1ProtocolName}
+	req := &dmtv1.PeerExportRequest{Protocol: protocol.Name, Body: p.Body, Json: p.JSON}
 	if c := auth.CallerOf(ctx); c.Scoped {
 		req.Token = c.Name
 	}

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/rejection"
@@ -193,39 +191,6 @@ func (s search) run(rows []*dmtv1.SenderOutcome) (found []*dmtv1.SenderOutcome, 
 		unsearchable = slices.DeleteFunc(unsearchable, func(r *dmtv1.SenderOutcome) bool { return r.GetName() != "" && !s.matchName(r) })
 	}
 	return found, uint32(len(Merge(unsearchable)))
-}
-
-// Fetch lists the senders of a member or a gateway by calling list. Release 0.10.2 finds only exact names, so Fetch
-// searches the whole table of such a server itself.
-func Fetch(req *dmtv1.SendersRequest, list func(*dmtv1.SendersRequest) (*dmtv1.SendersResponse, error)) (*dmtv1.SendersResponse, error) {
-	res, err := list(req)
-	if err != nil || res.UnsearchableRows != nil || req.GetName() == "" && req.GetNode() == "" {
-		return res, err
-	}
-
-	s, err := parseSearch(req)
-	if err != nil {
-		return nil, err
-	}
-	all := proto.CloneOf(req)
-	all.Name, all.Node = "", ""
-	whole, err := list(all)
-	if err != nil {
-		return nil, err
-	}
-
-	// A token with limits gets rows without a name only for an exact name.
-	found, unsearchable := s.run(whole.GetOutcomes())
-	isUnnamed := func(r *dmtv1.SenderOutcome) bool { return r.GetName() == "" }
-	for _, r := range res.GetOutcomes() {
-		if isUnnamed(r) && s.node.text == "" && !slices.ContainsFunc(whole.GetOutcomes(), isUnnamed) {
-			found = append(found, r)
-		}
-	}
-
-	whole.Outcomes = found
-	whole.UnsearchableRows = &unsearchable
-	return whole, nil
 }
 
 // CheckSearch returns a *window.InputError if a request has an invalid pattern.

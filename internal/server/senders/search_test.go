@@ -10,7 +10,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 func newSearchedView() *View {
@@ -37,7 +36,7 @@ func summarise(rows []*dmtv1.SenderOutcome, unsearchable uint32) string {
 	return fmt.Sprint(text.String(), "?", unsearchable)
 }
 
-// A search must give the same result whether or not the member with the rows, or the whole cluster, can search.
+// A search must give the same result whether or not the member with the rows has applied it.
 func TestSearch_FindsNamesPatternsAndNodes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newSearchedView()
@@ -51,20 +50,13 @@ func TestSearch_FindsNamesPatternsAndNodes(t *testing.T) {
 				t.Fatal(err)
 			}
 
-			for member, rows := range map[string][]*dmtv1.SenderOutcome{
-				"new": v.Local(&dmtv1.PeerSendersRequest{Search: req}).GetOutcomes(), "old": whole(),
+			for kind, rows := range map[string][]*dmtv1.SenderOutcome{
+				"searched": v.Local(&dmtv1.PeerSendersRequest{Search: req}).GetOutcomes(), "all": whole(),
 			} {
 				found, unsearchable := s.runForCaller(new(auth.Caller), rows)
 				if got := summarise(found, *unsearchable); got != want {
-					t.Errorf("%v with the rows of a %s member = %s, want %s", req, member, got, want)
+					t.Errorf("%v with %s rows = %s, want %s", req, kind, got, want)
 				}
-			}
-
-			res, err := Fetch(req, func(req *dmtv1.SendersRequest) (*dmtv1.SendersResponse, error) {
-				return &dmtv1.SendersResponse{Outcomes: Merge(indexByName(whole()).find(window.Metric(req.GetName()).Name()))}, nil
-			})
-			if got := summarise(res.GetOutcomes(), res.GetUnsearchableRows()); err != nil || got != want {
-				t.Errorf("Fetch(%v) from an old server = %s, %v, want %s", req, got, err, want)
 			}
 		}
 

@@ -16,7 +16,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
@@ -165,9 +164,7 @@ func (v *View) List(ctx context.Context, search *dmtv1.SendersRequest) (*dmtv1.S
 	var rows []*dmtv1.SenderOutcome
 	for _, t := range append(v.fetchTables(ctx, req), memberTable{id: v.raftNode.ID(), response: v.Local(req)}) {
 		member := &dmtv1.SendersMember{Id: t.id, State: "ok", Since: t.response.GetSince()}
-		if connect.CodeOf(t.err) == connect.CodeUnimplemented {
-			member.State = "too_old"
-		} else if t.err != nil {
+		if t.err != nil {
 			member.State = "unreachable"
 			rows = append(rows, (*v.copies.Load())[t.id].find("")...)
 		}

@@ -149,8 +149,7 @@ func TestPace_SlowsOnlyTheResponseThatAsksForIt(t *testing.T) {
 	})
 }
 
-// The example of a full table is another metric. Only the whole table has it, and a token with limits does not see it
-// even if a member sends it.
+// The example of a full table is another metric. A token with limits does not see it.
 func TestView_FullTableShowsNoOtherMetric(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newView()
@@ -160,12 +159,6 @@ func TestView_FullTableShowsNoOtherMetric(t *testing.T) {
 		}
 		record(v, badBucket, "h", "n1")
 		record(v, badBucket, `secret{team="payroll"}`, "secret-1")
-
-		for _, req := range []*dmtv1.PeerSendersRequest{{Name: "h"}, {NotableOnly: true}} {
-			if got := v.Local(req).String(); !strings.Contains(got, "table_full") || strings.Contains(got, "payroll") {
-				t.Errorf("Local(%v) lacks table_full, or has its example", req)
-			}
-		}
 
 		for _, r := range indexByName(v.Local(&dmtv1.PeerSendersRequest{}).GetOutcomes())[""] {
 			if !strings.Contains(r.GetMetric(), "payroll") {
@@ -194,7 +187,7 @@ func TestView_UnnamedLossOfANodeSilencesNoFullTable(t *testing.T) {
 	})
 }
 
-// A member of 0.10.2 knows no filters, so a sum of problems would make it warn of every name.
+// A sum of problems can make a healthy name warn.
 func TestDigest_AddsUpExpectedRowsBeforeProblems(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newView()

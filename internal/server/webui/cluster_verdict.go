@@ -16,9 +16,6 @@ type verdict struct {
 	Fails            bool   // no write succeeds
 }
 
-// alarmsThatMayStopWrites concern either one member or the whole cluster.
-var alarmsThatMayStopWrites = []string{"split_cluster", "disk_full", "halted", "clock_skew", "disk_stalled", "commit_stalled"}
-
 // judgeCluster returns the verdict on a cluster, as far as the member that gave the status can know it.
 func judgeCluster(s *dmtv1.StatusResponse) verdict {
 	// Such an alarm would outlast an election, so it comes first.
@@ -27,11 +24,6 @@ func judgeCluster(s *dmtv1.StatusResponse) verdict {
 	}
 	if respondingLeader(s) == "" {
 		return judgeLeaderless(s)
-	}
-
-	mayStop := func(alarm string) bool { return slices.Contains(alarmsThatMayStopWrites, alarm) }
-	if s.WriteStop == nil && slices.ContainsFunc(s.GetAlarms(), mayStop) {
-		return verdict{Headline: "Writes may fail.", Detail: "The leader's release does not tell whether these alarms stop them."}
 	}
 
 	if faults := listPartialFaults(s); len(faults) > 0 {

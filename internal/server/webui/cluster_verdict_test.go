@@ -51,8 +51,6 @@ func TestJudgeCluster_SaysWhetherWritesWork(t *testing.T) {
 	s := statusOfVoters("Lff", "disk_full")
 	s.WriteStop = new("disk_full")
 	f(s, "Writes fail. The cause is the alarm disk_full.")
-	s.WriteStop = nil
-	f(s, "Writes may fail.")
 
 	s = statusOfVoters("L", "limit")
 	f(s, "Writes work, but perhaps not for all values. A limit")

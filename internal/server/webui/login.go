@@ -93,9 +93,6 @@ func (ui *UI) serveLogin(w http.ResponseWriter, r *http.Request) {
 
 func (ui *UI) serveLogout(w http.ResponseWriter, r *http.Request) {
 	ui.setCookie(w, r, "", -1)
-
-	// During an upgrade, a member of 0.10 behind the same address may have stored the token itself.
-	http.SetCookie(w, &http.Cookie{Name: "dmt_token", MaxAge: -1})
 	redirectRelative(w, loginPath+"?out")
 }
 

@@ -2276,8 +2276,6 @@ type PlanImportResponse struct {
 	KeptFromByWidth map[int64]int64 `protobuf:"bytes,12,rep,name=kept_from_by_width,json=keptFromByWidth,proto3" json:"kept_from_by_width,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	// No sender has delivered the name in the last minutes.
 	LacksLiveData bool `protobuf:"varint,13,opt,name=lacks_live_data,json=lacksLiveData,proto3" json:"lacks_live_data,omitempty"`
-	// The leader has listed the runs, of which there may be none.
-	HasRuns bool `protobuf:"varint,14,opt,name=has_runs,json=hasRuns,proto3" json:"has_runs,omitempty"`
 	// If a series' data ends by this time, in Unix seconds, a sender that the cluster has forgotten may continue it.
 	ForgottenUntil int64 `protobuf:"varint,15,opt,name=forgotten_until,json=forgottenUntil,proto3" json:"forgotten_until,omitempty"`
 	unknownFields  protoimpl.UnknownFields
@@ -2401,13 +2399,6 @@ func (x *PlanImportResponse) GetKeptFromByWidth() map[int64]int64 {
 func (x *PlanImportResponse) GetLacksLiveData() bool {
 	if x != nil {
 		return x.LacksLiveData
-	}
-	return false
-}
-
-func (x *PlanImportResponse) GetHasRuns() bool {
-	if x != nil {
-		return x.HasRuns
 	}
 	return false
 }
@@ -2715,9 +2706,7 @@ type ImportLoadResponse struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	AppliedIndex uint64                 `protobuf:"varint,1,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	// The member must first flush its head, or archive past label sets.
-	Busy bool `protobuf:"varint,2,opt,name=busy,proto3" json:"busy,omitempty"`
-	// Imported label sets can leave the member's memory. A leader of 0.10.2 reads it, and otherwise limits the import.
-	Archives      bool `protobuf:"varint,3,opt,name=archives,proto3" json:"archives,omitempty"`
+	Busy          bool `protobuf:"varint,2,opt,name=busy,proto3" json:"busy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2762,13 +2751,6 @@ func (x *ImportLoadResponse) GetAppliedIndex() uint64 {
 func (x *ImportLoadResponse) GetBusy() bool {
 	if x != nil {
 		return x.Busy
-	}
-	return false
-}
-
-func (x *ImportLoadResponse) GetArchives() bool {
-	if x != nil {
-		return x.Archives
 	}
 	return false
 }
@@ -7923,7 +7905,7 @@ type Outlier struct {
 	Mads *structpb.Value `protobuf:"bytes,7,opt,name=mads,proto3" json:"mads,omitempty"`
 	// How far the node's median lies above that of the typical node, less a margin for chance. It is
 	// negative below it, and 0 if the margin covers the difference or the node has only one
-	// value. Absent before 0.11.0.
+	// value.
 	Gap           *float64 `protobuf:"fixed64,8,opt,name=gap,proto3,oneof" json:"gap,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9194,14 +9176,11 @@ type StatusResponse struct {
 	Gateway *GatewayStatus `protobuf:"bytes,62,opt,name=gateway,proto3" json:"gateway,omitempty"`
 	// The part of data_bytes that is free pages. New values use them before the file grows.
 	ReusableBytes int64 `protobuf:"varint,70,opt,name=reusable_bytes,json=reusableBytes,proto3" json:"reusable_bytes,omitempty"`
-	// Set for writers: the error max_requests of AddValues proves that the request was not ingested. Clients of
-	// 0.10.2 read it, and otherwise do not call AddValues.
-	MaxRequestsIsFinal *bool `protobuf:"varint,71,opt,name=max_requests_is_final,json=maxRequestsIsFinal,proto3,oneof" json:"max_requests_is_final,omitempty"`
 	// The present by the members' wall clocks. Unlike the log clock, it can go back.
 	WallClock *timestamppb.Timestamp `protobuf:"bytes,72,opt,name=wall_clock,json=wallClock,proto3" json:"wall_clock,omitempty"`
 	// Set if at least three voters agree on wall_clock. A client with another clock then dates its values by this one.
 	ClockAgreed *bool `protobuf:"varint,73,opt,name=clock_agreed,json=clockAgreed,proto3,oneof" json:"clock_agreed,omitempty"`
-	// The element of alarms that stops all writes, or empty. It is never no_leader. Absent if the leader runs release 0.10.
+	// The element of alarms that stops all writes, or empty. It is never no_leader.
 	WriteStop     *string `protobuf:"bytes,74,opt,name=write_stop,json=writeStop,proto3,oneof" json:"write_stop,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -9452,13 +9431,6 @@ func (x *StatusResponse) GetReusableBytes() int64 {
 		return x.ReusableBytes
 	}
 	return 0
-}
-
-func (x *StatusResponse) GetMaxRequestsIsFinal() bool {
-	if x != nil && x.MaxRequestsIsFinal != nil {
-		return *x.MaxRequestsIsFinal
-	}
-	return false
 }
 
 func (x *StatusResponse) GetWallClock() *timestamppb.Timestamp {
@@ -10890,8 +10862,6 @@ type PeerExportRequest struct {
 	Json bool   `protobuf:"varint,2,opt,name=json,proto3" json:"json,omitempty"`
 	// The name of the sender's token, if that token is restricted to some metrics or nodes.
 	Token string `protobuf:"bytes,3,opt,name=token,proto3" json:"token,omitempty"`
-	// Set for "remote_write". A leader of 0.10.2 reads it before protocol.
-	Prometheus bool `protobuf:"varint,4,opt,name=prometheus,proto3" json:"prometheus,omitempty"`
 	// "otlp" or "remote_write".
 	Protocol string `protobuf:"bytes,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	// The compression of body, as the sender's Content-Encoding named it. Empty means none.
@@ -10949,13 +10919,6 @@ func (x *PeerExportRequest) GetToken() string {
 		return x.Token
 	}
 	return ""
-}
-
-func (x *PeerExportRequest) GetPrometheus() bool {
-	if x != nil {
-		return x.Prometheus
-	}
-	return false
 }
 
 func (x *PeerExportRequest) GetProtocol() string {
@@ -13250,7 +13213,7 @@ type NameUsage struct {
 	// The label with the most values among the live label sets, or else among the latest past ones.
 	TopLabel       string `protobuf:"bytes,8,opt,name=top_label,json=topLabel,proto3" json:"top_label,omitempty"`
 	TopLabelValues uint64 `protobuf:"varint,9,opt,name=top_label_values,json=topLabelValues,proto3" json:"top_label_values,omitempty"`
-	// The live nodes that count for this name: those whose first live series has it. Absent in release 0.10.2.
+	// The live nodes that count for this name: those whose first live series has it.
 	OwnNodes      *uint64 `protobuf:"varint,10,opt,name=own_nodes,json=ownNodes,proto3,oneof" json:"own_nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -15487,7 +15450,7 @@ func (x *NodeOutcome) GetMetric() string {
 type SendersMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// "ok", "unreachable" or "too_old".
+	// "ok" or "unreachable".
 	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
 	// The start of the member's counts. Absent unless state is "ok".
 	Since         *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=since,proto3" json:"since,omitempty"`
@@ -15650,7 +15613,7 @@ type PeerSendersRequest struct {
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// Selects only recent problems, and the rows that explain why a name has no values. Beyond a size, rows are added up.
 	NotableOnly bool `protobuf:"varint,3,opt,name=notable_only,json=notableOnly,proto3" json:"notable_only,omitempty"`
-	// Omits the rows that cannot concern this search. The caller must search the result, because release 0.10.2 omits none.
+	// Omits the rows that cannot concern this search. The caller searches the merged result again.
 	Search        *SendersRequest `protobuf:"bytes,4,opt,name=search,proto3" json:"search,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -16704,7 +16667,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fImportSeries\x12\x12\n" +
 	"\x04hash\x18\x01 \x01(\x06R\x04hash\x12(\n" +
 	"\x05taken\x18\x02 \x03(\v2\x12.dmt.v1.ImportSpanR\x05taken\x12.\n" +
-	"\alayouts\x18\x03 \x03(\v2\x14.dmt.v1.ImportLayoutR\alayouts\"\xc2\x05\n" +
+	"\alayouts\x18\x03 \x03(\v2\x14.dmt.v1.ImportLayoutR\alayouts\"\xad\x05\n" +
 	"\x12PlanImportResponse\x12\x1d\n" +
 	"\n" +
 	"node_label\x18\x01 \x01(\tR\tnodeLabel\x12%\n" +
@@ -16722,12 +16685,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\x03R\tdoubtFrom\x12%\n" +
 	"\x04runs\x18\v \x03(\v2\x11.dmt.v1.StoredRunR\x04runs\x12\\\n" +
 	"\x12kept_from_by_width\x18\f \x03(\v2/.dmt.v1.PlanImportResponse.KeptFromByWidthEntryR\x0fkeptFromByWidth\x12&\n" +
-	"\x0flacks_live_data\x18\r \x01(\bR\rlacksLiveData\x12\x19\n" +
-	"\bhas_runs\x18\x0e \x01(\bR\ahasRuns\x12'\n" +
+	"\x0flacks_live_data\x18\r \x01(\bR\rlacksLiveData\x12'\n" +
 	"\x0fforgotten_until\x18\x0f \x01(\x03R\x0eforgottenUntil\x1aB\n" +
 	"\x14KeptFromByWidthEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x03R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xde\x01\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01J\x04\b\x0e\x10\x0f\"\xde\x01\n" +
 	"\rImportRequest\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x03R\x02to\x12#\n" +
@@ -16750,11 +16712,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x16\n" +
 	"\x06points\x18\x04 \x01(\x04R\x06points\"\x13\n" +
-	"\x11ImportLoadRequest\"i\n" +
+	"\x11ImportLoadRequest\"S\n" +
 	"\x12ImportLoadResponse\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12\x12\n" +
-	"\x04busy\x18\x02 \x01(\bR\x04busy\x12\x1a\n" +
-	"\barchives\x18\x03 \x01(\bR\barchives\"\x95\b\n" +
+	"\x04busy\x18\x02 \x01(\bR\x04busyJ\x04\b\x03\x10\x04\"\x95\b\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -17418,7 +17379,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bquantile\x18\x03 \x01(\v2\x18.dmt.v1.QuantileEstimateR\bquantile\"=\n" +
 	"\rStatusRequest\x12\x1f\n" +
 	"\bclusters\x18\x01 \x01(\tH\x00R\bclusters\x88\x01\x01B\v\n" +
-	"\t_clusters\"\x8f\v\n" +
+	"\t_clusters\"\xc3\n" +
+	"\n" +
 	"\x0eStatusResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x0e\n" +
@@ -17454,17 +17416,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\tlog_holds\x18< \x03(\v2\x0f.dmt.v1.LogHoldR\blogHolds\x12'\n" +
 	"\x0fcontinuing_loss\x18= \x03(\tR\x0econtinuingLoss\x12/\n" +
 	"\agateway\x18> \x01(\v2\x15.dmt.v1.GatewayStatusR\agateway\x12%\n" +
-	"\x0ereusable_bytes\x18F \x01(\x03R\rreusableBytes\x126\n" +
-	"\x15max_requests_is_final\x18G \x01(\bH\x01R\x12maxRequestsIsFinal\x88\x01\x01\x129\n" +
+	"\x0ereusable_bytes\x18F \x01(\x03R\rreusableBytes\x129\n" +
 	"\n" +
 	"wall_clock\x18H \x01(\v2\x1a.google.protobuf.TimestampR\twallClock\x12&\n" +
-	"\fclock_agreed\x18I \x01(\bH\x02R\vclockAgreed\x88\x01\x01\x12\"\n" +
+	"\fclock_agreed\x18I \x01(\bH\x01R\vclockAgreed\x88\x01\x01\x12\"\n" +
 	"\n" +
-	"write_stop\x18J \x01(\tH\x03R\twriteStop\x88\x01\x01B\x15\n" +
-	"\x13_failures_toleratedB\x18\n" +
-	"\x16_max_requests_is_finalB\x0f\n" +
+	"write_stop\x18J \x01(\tH\x02R\twriteStop\x88\x01\x01B\x15\n" +
+	"\x13_failures_toleratedB\x0f\n" +
 	"\r_clock_agreedB\r\n" +
-	"\v_write_stop\"B\n" +
+	"\v_write_stopJ\x04\bG\x10H\"B\n" +
 	"\rGatewayStatus\x121\n" +
 	"\bclusters\x18\x01 \x03(\v2\x15.dmt.v1.ClusterStatusR\bclusters\"\xb5\x01\n" +
 	"\rClusterStatus\x12\x12\n" +
@@ -17565,16 +17525,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x12RevokeTokenRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\bR\x04last\"\x15\n" +
-	"\x13RevokeTokenResponse\"\xa9\x01\n" +
+	"\x13RevokeTokenResponse\"\x8f\x01\n" +
 	"\x11PeerExportRequest\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\x12\x12\n" +
 	"\x04json\x18\x02 \x01(\bR\x04json\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\tR\x05token\x12\x1e\n" +
-	"\n" +
-	"prometheus\x18\x04 \x01(\bR\n" +
-	"prometheus\x12\x1a\n" +
+	"\x05token\x18\x03 \x01(\tR\x05token\x12\x1a\n" +
 	"\bprotocol\x18\x05 \x01(\tR\bprotocol\x12\x1a\n" +
-	"\bencoding\x18\x06 \x01(\tR\bencoding\"Y\n" +
+	"\bencoding\x18\x06 \x01(\tR\bencodingJ\x04\b\x04\x10\x05\"Y\n" +
 	"\x12PeerExportResponse\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\x12/\n" +
 	"\brefusals\x18\x02 \x03(\v2\x13.dmt.v1.PeerRefusalR\brefusals\"m\n" +

@@ -97,7 +97,7 @@ func New(res *dmtv1.SendersResponse, all bool, formatTime func(unix int64) strin
 			"A member lists at most %d nodes of a problem, or fewer if it has many problems, and adds up the others.", outcome.MaxNodes))
 	}
 	if all && hasSums { // a search by node finds such a row by its example
-		s.Notes = append(s.Notes, "Expected outcomes, and the problems on a member of release 0.10.2, add up all nodes, and name only the latest.")
+		s.Notes = append(s.Notes, "Expected outcomes add up all nodes, and name only the latest.")
 	}
 	if n := res.GetUnsearchableRows(); n > 0 {
 		s.Notes = append(s.Notes, fmt.Sprintf(
@@ -105,10 +105,7 @@ func New(res *dmtv1.SendersResponse, all bool, formatTime func(unix int64) strin
 	}
 	for _, m := range res.GetMembers() {
 		note := "has counted since " + formatTime(m.GetSince().GetSeconds())
-		switch m.GetState() {
-		case "too_old":
-			note = "is too old to count outcomes: upgrade it"
-		case "unreachable":
+		if m.GetState() == "unreachable" {
 			note = "is unreachable: its counts are missing, except for its last known problems"
 		}
 		s.Notes = append(s.Notes, fmt.Sprintf("Member %s %s.", m.GetId(), note))

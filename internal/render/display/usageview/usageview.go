@@ -107,13 +107,10 @@ func newRow(n *dmtv1.NameUsage) Row {
 	row := Row{
 		Name: n.GetName(), Bytes: display.Size(n.GetBytes()), DailyGrowth: "unknown", TopLabel: "-",
 		LiveLabelSets: fmt.Sprint(n.GetLiveLabelSets()), PastLabelSets: fmt.Sprint(n.GetPastLabelSets()),
-		LiveSeries: fmt.Sprint(n.GetLiveSeries()), OwnNodes: "unknown", Streams: fmt.Sprint(n.GetStreams()),
+		LiveSeries: fmt.Sprint(n.GetLiveSeries()), OwnNodes: fmt.Sprint(n.GetOwnNodes()), Streams: fmt.Sprint(n.GetStreams()),
 	}
 	if n.DailyGrowthBytes != nil {
 		row.DailyGrowth = formatChange(n.GetDailyGrowthBytes())
-	}
-	if n.OwnNodes != nil {
-		row.OwnNodes = fmt.Sprint(n.GetOwnNodes())
 	}
 	if n.GetTopLabel() != "" {
 		row.TopLabel = fmt.Sprintf("%s (%d)", n.GetTopLabel(), n.GetTopLabelValues())
