@@ -26,7 +26,7 @@ import (
 // commands by content.
 //
 // The results of deletes, quarantines and releases are summed, so a similar command must not pass
-// for an attempt. From cluster format 9 on, their entries therefore carry a command ID.
+// for an attempt. Their entries therefore carry a command ID.
 
 // firstAttemptContextKey is the context key for the time of the first attempt of a retried command.
 type firstAttemptContextKey struct{}

@@ -71,7 +71,7 @@ func (n *Node) PreparePurge(ctx context.Context) (Erasure, error) {
 	}
 
 	erasure, err := n.EraseUnusedNames(ctx)
-	if err != nil || !erasure.Enabled {
+	if err != nil {
 		return erasure, err
 	}
 

@@ -30,7 +30,12 @@ type Erasure struct {
 // SetRetention, and can be repeated after any of them.
 func (n *Node) EraseUnusedNames(ctx context.Context) (Erasure, error) {
 	term, err := n.LeadingTerm(ctx)
-	if err != nil || !n.FormatEnabled(storage.ClusterFormat10) {
+	if err != nil {
+		return Erasure{}, err
+	}
+
+	// A sweep that finds no name commits nothing, and so would not reach the gate.
+	if err := n.CheckUpgraded(); err != nil {
 		return Erasure{}, err
 	}
 

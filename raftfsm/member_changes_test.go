@@ -46,7 +46,7 @@ func waitUntilStalled(t *testing.T, n *Node) {
 }
 
 // The log of a joining member ends at a configuration from before the leader joined, so the member
-// would not vote for the leader. If it were promoted, the next election would never end.
+// does not know the leader. If it were promoted, it would delay the next election.
 func TestJoin_PromotionWaitsForTheLatestConfiguration(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		tune, stalled := stallMemberD()

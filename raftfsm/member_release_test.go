@@ -2,7 +2,6 @@ package raftfsm
 
 import (
 	"context"
-	"errors"
 	"net"
 	"slices"
 	"strings"
@@ -12,8 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/release"
 )
 
-// runsRelease makes a member report a version. Like the releases before 0.11.0, it states none on Raft connections,
-// and refuses no peer.
+// runsRelease makes a member report a version, and refuse no peer for the version in its health check.
 func runsRelease(version string) func(*Options) {
 	return func(o *Options) {
 		o.Version = version
@@ -33,29 +31,46 @@ func (acceptingPeers) Version(context.Context, string, string) (string, error) {
 	return release.Current, nil
 }
 
-// hidesRelease removes release.Header from both directions of the connections that a member dials.
-func hidesRelease(o *Options) {
+// hidesOldRelease removes release.Header from the handshakes that a member of 0.10.0 sends to a later one.
+func (c *testCluster) hidesOldRelease(o *Options) {
+	isOldAt := func(addr string) bool {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		n := c.byAddr[addr].running()
+		return n != nil && n.o.Version == "0.10.0"
+	}
+
 	dial := o.Dial
 	o.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, addr)
 		if err != nil {
 			return nil, err
 		}
-		return releaseHidingConn{conn}, nil
+
+		isOld, isPeerOld := isOldAt(o.Address), isOldAt(addr)
+		return releaseHidingConn{conn, isOld && !isPeerOld, isPeerOld && !isOld}, nil
 	}
 }
 
-type releaseHidingConn struct{ net.Conn }
+type releaseHidingConn struct {
+	net.Conn
+	hidesOwn, hidesPeers bool
+}
 
-func hideRelease(p []byte) []byte {
+func hideRelease(p []byte, isHidden bool) []byte {
+	if !isHidden {
+		return p
+	}
 	return []byte(strings.Replace(string(p), release.Header, strings.Repeat("X", len(release.Header)), 1))
 }
 
-func (c releaseHidingConn) Write(p []byte) (int, error) { return c.Conn.Write(hideRelease(p)) }
+func (c releaseHidingConn) Write(p []byte) (int, error) {
+	return c.Conn.Write(hideRelease(p, c.hidesOwn))
+}
 
 func (c releaseHidingConn) Read(p []byte) (int, error) {
 	n, err := c.Conn.Read(p)
-	return copy(p, hideRelease(p[:n])), err
+	return copy(p, hideRelease(p[:n], c.hidesPeers)), err
 }
 
 func wantOldMemberAlarm(t *testing.T, n *Node) {
@@ -73,7 +88,8 @@ func wantOldMemberAlarm(t *testing.T, n *Node) {
 // The first upgraded member follows no old leader, and the next leader replicates to no old follower.
 func TestRelease_TooOldMembersAreRefused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, hidesRelease)
+		c := newCluster(t, 3, nil)
+		c.tune = c.hidesOldRelease
 		for _, m := range c.members {
 			m.start(runsRelease("0.10.0"))
 		}
@@ -108,7 +124,7 @@ func TestRelease_TooOldMembersAreRefused(t *testing.T) {
 
 func TestRelease_OldestPeerUpgradesUnderWrites(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, hidesRelease)
+		c := newCluster(t, 3, nil)
 		for _, m := range c.members {
 			m.start(runsRelease(release.OldestPeer))
 		}
@@ -144,16 +160,4 @@ func TestRelease_TooOldServerNeitherJoinsNorIsJoined(t *testing.T) {
 	}
 	f("old joiner", func(*Options) {}, runsRelease("0.10.0"))
 	f("old leader", runsRelease("0.10.0"), func(*Options) {})
-}
-
-func TestCheckRelease_AcceptsAPeerThatCannotBeAsked(t *testing.T) {
-	inBubble(t, 3, nil, func(t *testing.T, c *testCluster) {
-		adapter, peer := transportAdapter{c.leader().running()}, c.followers()[0]
-		id := peer.running().localID
-		peer.kill()
-
-		if err := errors.Join(adapter.CheckRelease(id, ""), adapter.CheckRelease("stranger@1", "")); err != nil {
-			t.Errorf("CheckRelease without a response = %v, want nil", err)
-		}
-	})
 }

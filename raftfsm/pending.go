@@ -15,12 +15,9 @@ func (n *Node) LeadingTerm(ctx context.Context) (uint64, error) {
 	return term, n.waitFirstEntryOfTerm(ctx, term)
 }
 
-// AppendPending commits a record of the pending list; see storage.DB.PendingRecords. It needs
-// storage.ClusterFormat10. The error wraps ErrNoLeader if the term from LeadingTerm is over.
+// AppendPending commits a record of the pending list; see storage.DB.PendingRecords. The error wraps
+// ErrNoLeader if the term from LeadingTerm is over.
 func (n *Node) AppendPending(ctx context.Context, term uint64, r storage.PendingRecord) error {
-	if !n.FormatEnabled(storage.ClusterFormat10) {
-		return fmt.Errorf("%w: the pending list needs cluster format %d", ErrUpgrading, storage.ClusterFormat10)
-	}
 	if len(r.Data) > codec.MaxPendingBytes {
 		return ErrTooLarge
 	}

@@ -237,7 +237,6 @@ func (m anyMember) LocalID() raft.ServerID                                      
 func (anyMember) PeerAddress(_ raft.ServerID, a raft.ServerAddress) raft.ServerAddress { return a }
 func (anyMember) ValidID(raft.ServerID) bool                                           { return true }
 func (anyMember) Handshake(uint64) transport.Handshake                                 { return transport.Handshake{} }
-func (anyMember) CheckRelease(raft.ServerID, string) error                             { return nil }
 func (anyMember) CheckHandshake(raft.ServerID, transport.Handshake) error              { return nil }
 
 func (anyMember) RejectionError(_ string, _ int, reason string) error { return errors.New(reason) }

@@ -5,8 +5,11 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/release"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/roster"
 )
 
 // Handshake is the state that two members compare before they exchange Raft messages.
@@ -59,10 +62,7 @@ func parseHandshake(h http.Header) (hs Handshake, err error) {
 	return hs, err
 }
 
-// statedRelease returns the release in the headers of an upgrade, or "" if they do not tell it.
-func statedRelease(h http.Header) string {
-	if h.Get(headerReceipts) == "" {
-		return "0.7.0 or earlier" // such a peer could not even read the connection
-	}
-	return h.Get(release.Header)
+// checkRelease returns a *release.TooOldError unless the peer's headers state a supported release.
+func checkRelease(peer raft.ServerID, h http.Header) error {
+	return release.CheckPeer("member "+roster.MemberID(peer), h.Get(release.Header))
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // A completed write shows only that the bytes are in a buffer. So the receiver of a request sends a
-// receipt for each full chunk that it has read, if both sides have sent headerReceipts:
+// receipt for each full chunk that it has read:
 //
 //	request   | chunk | chunk | rest |
 //	response          c1      c1     | Raft's response |

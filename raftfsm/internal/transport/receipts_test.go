@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -32,29 +31,16 @@ type testLink struct {
 	router           *Router
 	address          raft.ServerAddress
 
-	rate          progress.Rate
-	cutAt         time.Time
-	hidesReceipts bool // each side takes the other for a release without receipts
+	rate  progress.Rate
+	cutAt time.Time
 
 	freeAt     time.Time
 	lastQueued time.Duration // time that the last packet spent in the queue
 	packets    sync.WaitGroup
 }
 
-func (l *testLink) filter(p []byte) []byte {
-	if l.hidesReceipts {
-		return bytes.Replace(p, []byte(headerReceipts), []byte("Dmt-Whatever"), 1)
-	}
-	return bytes.Clone(p)
-}
-
-func (l *testLink) Read(p []byte) (int, error) {
-	n, err := l.Conn.Read(p)
-	return copy(p, l.filter(p[:n])), err
-}
-
 func (l *testLink) Write(p []byte) (int, error) {
-	for rest := l.filter(p); len(rest) > 0; {
+	for rest := bytes.Clone(p); len(rest) > 0; {
 		packet := rest[:min(len(rest), 1400)]
 		rest = rest[len(packet):]
 
@@ -170,15 +156,6 @@ func TestReceipts_AppendEndsWithItsTerm(t *testing.T) {
 		time.Sleep(time.Hour - time.Second)
 		if took, err := l.appendEntry(1 << 20); err == nil || took.Round(time.Second) != time.Second {
 			t.Errorf("append = %v after %v, want an error after 1s", err, took)
-		}
-	})
-}
-
-func TestReceipts_PeerWithoutThemIsRefused(t *testing.T) {
-	withLink(t, minBytesPerSecond, func(t *testing.T, l *testLink) {
-		l.hidesReceipts = true
-		if _, err := l.appendEntry(1); err == nil || !strings.Contains(err.Error(), `runs version "0.7.0 or earlier"`) {
-			t.Errorf("append = %v, want a refusal of the release", err)
 		}
 	})
 }

@@ -37,7 +37,7 @@ import (
 //	Dmt-Committed: <index> <term> <checksum in hex: the last entry known to be committed>
 //	Dmt-Tail: <the same for the entries after it, separated by commas>
 //	Dmt-Receipts: 1
-//	Dmt-Release: <release of the sender; absent in 0.10.1 and 0.10.2>
+//	Dmt-Release: <release of the sender>
 //
 //	HTTP/1.1 101 Switching Protocols
 //	Connection: Upgrade
@@ -63,6 +63,7 @@ const (
 	headerCommitted = "Dmt-Committed"
 	headerTail      = "Dmt-Tail"
 
+	// headerReceipts is only sent, because a member of 0.11.0 refuses a peer without it.
 	headerReceipts = "Dmt-Receipts"
 
 	dialTimeout = 2 * time.Second
@@ -84,8 +85,6 @@ type Member interface {
 	// Handshake returns the local epoch and the checksums of recent log entries, so that a peer can
 	// compare the two logs. The argument upTo is the peer's commit index.
 	Handshake(upTo uint64) Handshake
-	// CheckRelease returns an error if peer is too old. The release is empty if the peer has not stated it.
-	CheckRelease(peer raft.ServerID, stated string) error
 	// CheckHandshake returns an error if the connection to peer must be rejected.
 	CheckHandshake(peer raft.ServerID, h Handshake) error
 	// RejectionError builds the error that Dial returns for an HTTP error response.
@@ -230,15 +229,10 @@ func (l *Layer) Dial(endpoint raft.ServerAddress, timeout time.Duration) (net.Co
 	}
 
 	began := time.Now()
-	stated, err := l.sendUpgradeRequest(c, address, timeout)
-	roundTrip := time.Since(began)
-	if err == nil {
-		err = l.member.CheckRelease(target, stated)
-	}
-	if err != nil {
+	if err := l.sendUpgradeRequest(c, address, timeout); err != nil {
 		return nil, errors.Join(err, ignoreErrClosed(c.Close()))
 	}
-	return newSenderConn(c, roundTrip), nil
+	return newSenderConn(c, time.Since(began)), nil
 }
 
 func ignoreErrClosed(err error) error {
@@ -248,14 +242,14 @@ func ignoreErrClosed(err error) error {
 	return err
 }
 
-// sendUpgradeRequest performs the handshake, and returns the release that the peer has stated.
-func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Duration) (stated string, _ error) {
+// sendUpgradeRequest performs the handshake.
+func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Duration) error {
 	cluster := l.member.ClusterID()
 	if cluster == "" {
-		return "", errors.New("raftfsm: dial: the cluster id is not known yet")
+		return errors.New("raftfsm: dial: the cluster id is not known yet")
 	}
 	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
-		return "", err
+		return err
 	}
 	var b strings.Builder
 	fmt.Fprintf(&b, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: Upgrade\r\nUpgrade: %s\r\n", upgradePath, address, upgradeProtocol)
@@ -267,11 +261,11 @@ func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Dur
 	}
 	b.WriteString("\r\n")
 	if _, err := io.WriteString(c.Conn, b.String()); err != nil {
-		return "", fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	resp, err := http.ReadResponse(c.r, &http.Request{Method: http.MethodGet})
 	if err != nil {
-		return "", fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	// The body is empty after a 101 response. After any other response, the caller closes the
 	// connection.
@@ -282,14 +276,17 @@ func (l *Layer) sendUpgradeRequest(c *raftConn, address string, timeout time.Dur
 		err = l.member.CheckHandshake(c.peer, theirs)
 	}
 	if err != nil {
-		return "", fmt.Errorf("raftfsm: dial %s: %w", address, err)
+		return fmt.Errorf("raftfsm: dial %s: %w", address, err)
 	}
 	if resp.StatusCode != http.StatusSwitchingProtocols || resp.Header.Get("Upgrade") != upgradeProtocol {
 		reason, err := io.ReadAll(io.LimitReader(resp.Body, 512))
 		if err != nil {
 			reason = []byte("(" + err.Error() + ")")
 		}
-		return "", l.member.RejectionError(address, resp.StatusCode, strings.TrimSpace(string(reason)))
+		return l.member.RejectionError(address, resp.StatusCode, strings.TrimSpace(string(reason)))
 	}
-	return statedRelease(resp.Header), c.SetDeadline(time.Time{})
+	if err := checkRelease(c.peer, resp.Header); err != nil {
+		return err
+	}
+	return c.SetDeadline(time.Time{})
 }

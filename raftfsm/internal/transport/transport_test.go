@@ -43,10 +43,6 @@ func (f fakeMember) ValidID(id raft.ServerID) bool                              
 // Term changes with each hour of fake time.
 func (f fakeMember) Term() uint64 { return uint64(time.Now().UTC().Hour() + 1) }
 
-func (fakeMember) CheckRelease(peer raft.ServerID, stated string) error {
-	return release.CheckPeer(string(peer), stated)
-}
-
 func (f fakeMember) Handshake(uint64) Handshake { return f.handshake }
 func (f fakeMember) CheckHandshake(_ raft.ServerID, hs Handshake) error {
 	if !reflect.DeepEqual(hs, f.handshake) {

@@ -26,7 +26,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	from := raft.ServerID(r.Header.Get(headerMember))
-	if err := l.member.CheckRelease(from, statedRelease(r.Header)); err != nil {
+	if err := checkRelease(from, r.Header); err != nil {
 		http.Error(w, err.Error(), http.StatusPreconditionFailed)
 		return
 	}
