@@ -2,17 +2,11 @@ package raftfsm
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
-	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/datadir"
 	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -20,88 +14,29 @@ import (
 
 // These functions work on the data directory of a stopped member.
 
+// The options and results of these functions, which package datadir documents.
+type (
+	DirReport      = datadir.Report
+	RecoverOptions = datadir.RecoverOptions
+	Recovery       = datadir.Recovery
+	FormerPeer     = datadir.Peer
+	RestoreOptions = datadir.RestoreOptions
+	Restored       = datadir.Restored
+)
+
 // CheckDir checks every page, record and log entry of a stopped member. progress, if not nil, is
 // called periodically with the number of records and entries checked. An error means that the
 // directory could not be checked; it is storage.ErrLocked if the member is running.
 //
 // If Open would reject the content of the directory, CheckDir fails or reports damage.
 func CheckDir(ctx context.Context, dir string, progress func(uint64)) (DirReport, error) {
-	r, err := datadir.Check(ctx, dir, progress)
-	return DirReport{
-		ID: r.ID, UUID: r.UUID, File: r.File, LogFirst: r.LogFirst, LogLast: r.LogLast, LogMore: r.LogMore, Incomplete: r.Incomplete,
-		LogDamaged: lists.Map(r.LogDamaged, func(e datadir.CorruptEntry) EntryError { return EntryError(e) }),
-	}, err
-}
-
-// DirReport is the result of CheckDir.
-type DirReport struct {
-	ID, UUID string
-	File     storage.Report // result of checking the state file
-
-	// LogFirst and LogLast are the first and last index of the log, or 0 if it is empty.
-	LogFirst, LogLast uint64
-	LogDamaged        []EntryError // corrupt entries, at most storage.MaxDamaged
-	LogMore           int          // number of corrupt entries not listed in LogDamaged
-
-	// Incomplete wraps ErrIncomplete if every file is intact, but Open would reject the directory
-	// because the files are inconsistent.
-	Incomplete error
-}
-
-// Damaged returns the number of corrupt records and entries, or 1 for an incomplete directory.
-func (r *DirReport) Damaged() int {
-	return (&datadir.Report{File: r.File, LogMore: len(r.LogDamaged) + r.LogMore, Incomplete: r.Incomplete}).Damaged()
+	return datadir.Check(ctx, dir, progress)
 }
 
 // Recover turns a stopped member into a single-member cluster that keeps its state and log. It is
 // safe to repeat. It returns storage.ErrLocked if the member is running.
 func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error) {
-	r, err := datadir.Recover(ctx, dir, datadir.RecoverOptions(o))
-	if e, ok := errors.AsType[*datadir.CorruptEntry](err); ok {
-		err = fmt.Errorf("%w%.0w", err, (*EntryError)(e)) // wrap the exported type too, without repeating its text
-	}
-	others := lists.Map(r.Others, describeMember)
-	slices.SortFunc(others, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
-	return Recovery{
-		ID: r.ID, ClusterID: r.ClusterID, Address: r.Address, Voter: r.Voter, Alone: r.Alone, Others: others, StateIndex: r.StateIndex,
-		LogLast: r.LogLast, LogTerm: r.LogTerm, Kept: r.Kept, Dropped: r.Dropped, Damaged: r.Damaged, Tokens: r.Tokens,
-	}, err
-}
-
-// RecoverOptions configure Recover.
-type RecoverOptions struct {
-	// DryRun reports the result without changing the directory.
-	DryRun bool
-	// AcceptDamage allows the recovery of a corrupt directory. Corrupt records remain, and the log
-	// is truncated before its first corrupt entry, except for changes of tokens.
-	AcceptDamage bool
-	// Progress, if not nil, is called with the number of records and entries checked.
-	Progress func(uint64)
-}
-
-// Recovery is the result of Recover.
-type Recovery struct {
-	ID, ClusterID string
-	Address       string // the member's address in the old configuration
-	Voter         bool   // the member was a voter
-	// Alone is set if the member already forms a cluster on its own, and no file of its directory
-	// is missing.
-	Alone  bool
-	Others []Member
-
-	StateIndex       uint64 // last index in the state file
-	LogLast, LogTerm uint64 // index and term of the last log entry that is kept
-	// Kept is the number of entries after StateIndex, committed or not, that the member will apply
-	// when it starts.
-	Kept uint64
-	// Dropped is the number of entries removed from the end of the log, because they follow a
-	// corrupt entry or were superseded by a snapshot.
-	Dropped uint64
-	Damaged []*storage.DamagedError // corrupt records, which recovery does not repair
-
-	// Tokens are the access tokens that will be valid once the log is applied. The member may have
-	// missed a revocation.
-	Tokens []storage.Token
+	return datadir.Recover(ctx, dir, o)
 }
 
 // Restore creates a single-member cluster in dir from a backup file, including its deduplication
@@ -114,47 +49,7 @@ type Recovery struct {
 //
 // The tokens are those of the replaced member, as far as its files are readable and not older.
 func Restore(ctx context.Context, file, dir string, o RestoreOptions) (Restored, error) {
-	r, err := datadir.Restore(ctx, file, dir, datadir.RestoreOptions(o))
-	return Restored(r), err
-}
-
-// RestoreOptions configure Restore.
-type RestoreOptions struct {
-	// ID is the ID of the new member. It defaults to the ID of the replaced member, or a random ID.
-	ID string
-	// NewCluster assigns a new cluster ID, so that clients of the old cluster are rejected. The ID
-	// keeps its last 16 hex digits, by which a gateway recognises copies of one cluster.
-	NewCluster bool
-	// Force allows an existing member in the directory to be deleted.
-	Force bool
-	// Progress, if not nil, is called with the number of records checked.
-	Progress func(uint64)
-	// Logger, if not nil, receives the progress of converting a backup of an earlier release.
-	Logger *slog.Logger
-	// AcceptDamage restores the readable part of a corrupt file; see Restored.Losses.
-	AcceptDamage bool
-	// From, if not nil, supplies the backup, and the file name serves only for messages. A truncated
-	// stream is rejected even with AcceptDamage.
-	From io.Reader
-}
-
-// Restored is the result of Restore.
-type Restored struct {
-	ID     string
-	State  storage.FlushedState
-	Tokens []storage.Token
-	// TokensAreCurrent is set if the replaced member could tell how the tokens have changed since the
-	// backup. Otherwise Tokens may include revoked ones.
-	TokensAreCurrent bool
-	// Again is set if the directory held an interrupted restore, which this call has restarted.
-	Again bool
-	// Losses lists the data that could not be read.
-	Losses []storage.Loss
-
-	// LogEntries counts the entries applied from the member's log. The last ones may be uncommitted.
-	LogEntries uint64
-	// LogErr says why the rest of that log could not be applied. Losses then has a storage.LossOfWrites.
-	LogErr error
+	return datadir.Restore(ctx, file, dir, o)
 }
 
 // NeedsMigration reports whether the state file in a data directory has the layout of an earlier

@@ -308,7 +308,7 @@ func TestRecover_Interrupted(t *testing.T) {
 			t.Fatal(err)
 		}
 		mustRecover(t, last.dir, RecoverOptions{})
-		if err := writeIdentity(last.dir, Identity(ident)); err != nil { // undo the second write
+		if err := writeIdentity(last.dir, ident); err != nil { // undo the second write
 			t.Fatal(err)
 		}
 		if r := mustRecover(t, last.dir, RecoverOptions{}); r.Alone {

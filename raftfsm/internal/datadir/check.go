@@ -14,14 +14,19 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Report is documented at raftfsm.DirReport.
+// Report is the result of Check.
 type Report struct {
-	ID, UUID          string
-	File              storage.Report
+	ID, UUID string
+	File     storage.Report // result of checking the state file
+
+	// LogFirst and LogLast are the first and last index of the log, or 0 if it is empty.
 	LogFirst, LogLast uint64
-	LogDamaged        []CorruptEntry
-	LogMore           int
-	Incomplete        error
+	LogDamaged        []CorruptEntry // corrupt entries, at most storage.MaxDamaged
+	LogMore           int            // number of corrupt entries not listed in LogDamaged
+
+	// Incomplete wraps ErrIncomplete if every file is intact, but raftfsm.Open would reject the directory
+	// because the files are inconsistent.
+	Incomplete error
 
 	clusterID          string // cluster ID from member.json or the Init entry
 	configuration      []byte // latest encoded configuration in the log; nil if it has none
@@ -37,9 +42,10 @@ type Report struct {
 	tokenCommandsAfterDamage [][]byte
 }
 
-// CorruptEntry is a log entry that cannot be decoded.
+// CorruptEntry reports a log entry that cannot be decoded, because it is corrupt or was written by a
+// newer version. A running member stops on this error.
 type CorruptEntry struct {
-	Index  uint64
+	Index  uint64 // log index of the entry; 0 if unknown
 	Reason string
 }
 

@@ -23,13 +23,20 @@ import (
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
-// Identity is documented at raftfsm.Identity.
+// Identity identifies a member by its human-readable ID and the UUID of its data directory. Raft
+// uses both, as "id@uuid", so a member that lost its directory is a different server and cannot use
+// its old vote.
 type Identity struct {
-	ID        string `json:"id"`
-	UUID      string `json:"uuid"`
-	Address   string `json:"-"`
+	ID      string `json:"id"`
+	UUID    string `json:"uuid"`
+	Address string `json:"-"`
+
+	// ClusterID is the ID of the cluster to which the directory belongs. Once it is set, the
+	// directory cannot join another cluster. An initialised state file has the same ID.
 	ClusterID string `json:"cluster_id,omitempty"`
-	History   string `json:"history,omitempty"`
+
+	// History is the cluster epoch, empty for the first. Recover and Restore start a new epoch.
+	History string `json:"history,omitempty"`
 }
 
 // memberFile is the content of member.json.

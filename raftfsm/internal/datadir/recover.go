@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -25,26 +26,48 @@ import (
 // later may form a quorum among themselves, but cannot reach the recovered member under its old ID
 // and overwrite its log.
 
-// Recovery is documented at raftfsm.Recovery.
+// Recovery is the result of Recover.
 type Recovery struct {
-	ID, ClusterID    string
-	Address          string
-	Voter            bool
-	Alone            bool
-	Others           []raft.Server
-	StateIndex       uint64
-	LogLast, LogTerm uint64
-	Kept             uint64
-	Dropped          uint64
-	Damaged          []*storage.DamagedError
-	Tokens           []storage.Token
+	ID, ClusterID string
+	Address       string // the member's address in the old configuration
+	Voter         bool   // the member was a voter
+	// Alone is set if the member already forms a cluster on its own, and no file of its directory
+	// is missing.
+	Alone  bool
+	Others []Peer // sorted by ID
+
+	StateIndex       uint64 // last index in the state file
+	LogLast, LogTerm uint64 // index and term of the last log entry that is kept
+	// Kept is the number of entries after StateIndex, committed or not, that the member will apply
+	// when it starts.
+	Kept uint64
+	// Dropped is the number of entries removed from the end of the log, because they follow a
+	// corrupt entry or were superseded by a snapshot.
+	Dropped uint64
+	Damaged []*storage.DamagedError // corrupt records, which recovery does not repair
+
+	// Tokens are the access tokens that will be valid once the log is applied. The member may have
+	// missed a revocation.
+	Tokens []storage.Token
+
+	otherServers []raft.Server // Others, as Raft lists them
 }
 
-// RecoverOptions is documented at raftfsm.RecoverOptions.
+// Peer is another member in the configuration that a recovery replaces.
+type Peer struct {
+	ID, Address string
+	Voter       bool
+}
+
+// RecoverOptions configure Recover.
 type RecoverOptions struct {
-	DryRun       bool
+	// DryRun reports the result without changing the directory.
+	DryRun bool
+	// AcceptDamage allows the recovery of a corrupt directory. Corrupt records remain, and the log
+	// is truncated before its first corrupt entry, except for changes of tokens.
 	AcceptDamage bool
-	Progress     func(uint64)
+	// Progress, if not nil, is called with the number of records and entries checked.
+	Progress func(uint64)
 }
 
 // Recover turns a stopped member into a single-member cluster; see raftfsm.Recover.
@@ -78,7 +101,7 @@ func Recover(ctx context.Context, dir string, o RecoverOptions) (Recovery, error
 	ident.UUID = roster.RandomHex(16)
 	ident.ClusterID, ident.History = r.ClusterID, newEpoch(ident.History)
 
-	former := append(slices.Clone(r.Others), raft.Server{Suffrage: raft.Voter, ID: ident.ServerID(), Address: raft.ServerAddress(r.Address)})
+	former := append(slices.Clone(r.otherServers), raft.Server{Suffrage: raft.Voter, ID: ident.ServerID(), Address: raft.ServerAddress(r.Address)})
 	if len(r.Others) == 0 {
 		former = roster.Decode(report.File.State.Configuration) // an interrupted recovery may have replaced that of the log
 	}
@@ -131,7 +154,13 @@ func planRecovery(report *Report) (Recovery, error) {
 		return r, fmt.Errorf("%w: %q is not in the latest Raft configuration: it never joined, or was removed", ErrNotMember, report.ID)
 	}
 	r.Address, r.Voter = string(servers[own].Address), servers[own].Suffrage == raft.Voter
-	r.Others = slices.Concat(servers[:own], servers[own+1:])
+
+	r.otherServers = slices.Concat(servers[:own], servers[own+1:])
+	for _, s := range r.otherServers {
+		r.Others = append(r.Others, Peer{ID: roster.MemberID(s.ID), Address: string(s.Address), Voter: s.Suffrage == raft.Voter})
+	}
+	slices.SortFunc(r.Others, func(a, b Peer) int { return strings.Compare(a.ID, b.ID) })
+
 	_, uuid := roster.Split(servers[own].ID)
 	r.Alone = len(servers) == 1 && r.Voter && uuid == report.UUID && report.Incomplete == nil
 	return r, nil

@@ -26,14 +26,26 @@ import (
 //     the cluster has a receipt for every write that the row can hold: a sequence number, a request's
 //     hash or a checkpoint. Compare finds the writes without one.
 
-// Proof is documented at raftfsm.SalvageProof.
+// Proof lists the data that only the directory has, apart from Salvage.Missing.
 type Proof struct {
-	Lacking, Unproven []Values
-	Commands          []storage.Entry
-	LostAllTokens     bool
+	// Lacking has lower bounds on the values that the cluster lacks.
+	Lacking []Values
+	// Unproven counts the values of buckets in which the cluster has more, but may have got them
+	// from other writes. It also counts those of waiting scrapes that the cluster may never have got.
+	Unproven []Values
+	// Commands are the deletes, quarantines, changes of retention and revocations whose effect the
+	// cluster lacks. A token's entry has secrets if it was only rotated.
+	Commands []storage.Entry
+	// LostAllTokens is set if the directory has tokens, and the cluster has none.
+	LostAllTokens bool
 }
 
-// Prove is documented at raftfsm.Salvage.Prove.
+// Prove compares the directory with the file backup, a backup of the cluster that was taken after the
+// last Compare. The directory has nothing more to give if the result is empty, and Missing and Merged
+// are 0. Values past the directory's own retention do not count.
+//
+// The directory must have no unreadable part. Prove leaves a copy of its state file in tempDir.
+// progress, if not nil, is called with the number of rows read.
 func (s *Salvage) Prove(ctx context.Context, backup, tempDir string, progress func(rows uint64)) (_ Proof, err error) {
 	cluster, err := storage.OpenReadOnly(backup)
 	if err != nil {
@@ -43,7 +55,7 @@ func (s *Salvage) Prove(ctx context.Context, backup, tempDir string, progress fu
 
 	settings, _ := cluster.Cluster()
 	if settings.ID != s.ClusterID {
-		return Proof{}, OtherClusterError(settings.ID)
+		return Proof{}, &OtherClusterError{Dir: s.ClusterID, Cluster: settings.ID}
 	}
 
 	own, err := datadir.OpenReplayedCopy(ctx, s.dir, filepath.Join(tempDir, "directory.db"))

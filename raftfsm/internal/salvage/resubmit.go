@@ -39,9 +39,9 @@ const maxClientInFlight = 8
 // one worker, which keeps its batches in order.
 const resubmitWorkers = 64
 
-// BatchRefusedError is documented at raftfsm.BatchRefusedError.
+// BatchRefusedError reports that the cluster has permanently rejected a batch.
 type BatchRefusedError struct {
-	Reason  string
+	Reason  string // machine-readable reason, one word
 	Message string
 }
 
@@ -59,20 +59,26 @@ const (
 // batch concurrently.
 const maxResubmitAttempts = 4
 
-// HandedIn is documented at raftfsm.HandedIn.
+// HandedIn counts the batches and values that Salvage.HandIn has resubmitted to the cluster.
 type HandedIn struct {
-	Batches uint64
-	Values  uint64
+	Batches uint64 // number of missing batches that are now in the cluster
+	Values  uint64 // number of values accepted
+	// Refused is the number of rejected values for each reason. They are saved in the file
+	// HandInOptions.Keep.
 	Refused map[string]uint64
 }
 
-// HandInOptions is documented at raftfsm.HandInOptions.
+// HandInOptions configure HandIn.
 type HandInOptions struct {
-	Keep     string
+	// Keep is the path of a state file for rejected values. It is created on first use, and may
+	// exist from an earlier salvage.
+	Keep string
+	// Progress, if not nil, is called with the number of batches processed.
 	Progress func(batches uint64)
 }
 
-// HandIn resubmits the batches that Compare has found missing, and compares again.
+// HandIn resubmits the batches that Compare has found missing. It is safe to repeat, even after an
+// error: every batch is ingested once. It ends with another Compare. On error it returns the partial result.
 func (s *Salvage) HandIn(ctx context.Context, c Cluster, o HandInOptions) (HandedIn, error) {
 	done, err := s.resubmitMissing(ctx, c, o)
 	if err == nil {

@@ -37,30 +37,49 @@ import (
 // Batches that were truncated from the log are merged into the state file, and cannot be
 // resubmitted. Only the last step finds every such loss.
 
-// Cluster is documented at raftfsm.SalvageCluster.
+// Cluster is the running cluster to which a salvage resubmits lost batches.
 type Cluster interface {
+	// Settled returns the cluster's deduplication state for up to MaxProducers producers: the
+	// sequence numbers that it has ingested or permanently rejected.
 	Settled(ctx context.Context, producers []storage.ProducerID) (SettledBatches, error)
+
+	// HandIn resubmits a batch under its producer ID and sequence number. It returns a one-word
+	// reason for each rejected delta, keyed by index. The error is a *BatchRefusedError if the
+	// cluster rejects the batch permanently; any other error ends the salvage.
 	HandIn(ctx context.Context, b *storage.Batch) (refused map[int]string, err error)
 }
 
 // MaxProducers is the maximum number of producers in one call to Cluster.Settled.
 const MaxProducers = 4096
 
-// SettledBatches is documented at raftfsm.SettledBatches.
+// SettledBatches is the part of a cluster's deduplication table for some producers.
 type SettledBatches struct {
 	ClusterID string
-	ClockMs   int64
-	Producers map[storage.ProducerID]storage.ProducerState
+	ClockMs   int64                                        // the cluster's log clock, or its expiry clock if that is held
+	Producers map[storage.ProducerID]storage.ProducerState // omits producers that the cluster has no record of
 }
 
-// Salvage is documented at raftfsm.Salvage.
+// Salvage reads the data directory of a stopped member, to recover writes that the cluster has
+// lost. It never changes the directory. It holds a lock that keeps the member from starting until
+// Close is called.
 type Salvage struct {
-	ID, ClusterID  string
+	ID, ClusterID string
+
+	// Unreadable describes up to storage.MaxDamaged unreadable parts of the directory.
+	// UnreadableMore is the number of further unreadable parts.
 	Unreadable     []string
 	UnreadableMore int
-	Missing        int
-	Values         []Values
-	Merged         uint64
+
+	// Salvage.Compare sets the remaining exported fields.
+
+	// Missing is the number of batches in the log that the cluster lacks, and Values summarises
+	// their content. Each update of an OpenTelemetry or Prometheus stream counts as one batch.
+	Missing int
+	Values  []Values
+	// Merged is the number of batches that the cluster lacks but that cannot be resubmitted,
+	// because they were truncated from the log and exist only merged into the member's state file.
+	// It counts only those that both sides still have records for; Prove finds the others.
+	Merged uint64
 
 	dir, raftDir        string
 	cluster             storage.Cluster  // cluster settings from the state file or the log, if readable
@@ -84,7 +103,7 @@ type Salvage struct {
 	accountedFor valueCountsBySeries
 }
 
-// Values is documented at raftfsm.SalvageValues.
+// Values summarises the values of one metric and node that the cluster lacks.
 type Values struct {
 	Metric, Node string
 	Span         window.Span
@@ -155,7 +174,8 @@ func (s *Salvage) recordUnreadable(err error) {
 	s.Unreadable = append(s.Unreadable, err.Error())
 }
 
-// Width returns the width of the coarse values that begin at a time, or 0.
+// Width returns the bucket width of a metric's coarse values in the bucket that begins at the given
+// time. It returns 0 if the values in that bucket are not coarse.
 func (s *Salvage) Width(metric string, start int64) (w window.Width) {
 	name := window.Metric(metric).Name()
 	for _, c := range s.coarseValueSpans {
@@ -298,7 +318,8 @@ func (s *Salvage) forEachEntry(ctx context.Context, fn func(*storage.Entry) erro
 	return nil
 }
 
-// Compare determines which batches the cluster lacks. It may be repeated.
+// Compare determines which batches the cluster lacks, and summarises their content in s. It returns
+// an *OtherClusterError if the directory belongs to a different cluster.
 func (s *Salvage) Compare(ctx context.Context, c Cluster) error {
 	if err := s.fetchClusterDedupState(ctx, c); err != nil {
 		return err
@@ -430,16 +451,22 @@ func (s *Salvage) fetchClusterDedupState(ctx context.Context, c Cluster) error {
 		return err
 	}
 	if s.ClusterID != s.clusterDedupState.ClusterID {
-		return OtherClusterError(s.clusterDedupState.ClusterID)
+		return &OtherClusterError{Dir: s.ClusterID, Cluster: s.clusterDedupState.ClusterID}
 	}
 	return nil
 }
 
-// OtherClusterError is the ID of a running cluster to which the directory does not belong.
-type OtherClusterError string
+// OtherClusterError reports that a directory belongs to a different cluster.
+type OtherClusterError struct {
+	Dir     string // cluster ID of the directory; empty if unreadable
+	Cluster string // ID of the running cluster
+}
 
-func (e OtherClusterError) Error() string {
-	return "the directory does not belong to cluster " + string(e)
+func (e *OtherClusterError) Error() string {
+	if e.Dir == "" {
+		return "raftfsm: the cluster ID of the directory cannot be read"
+	}
+	return fmt.Sprintf("raftfsm: the directory belongs to cluster %s, but the server belongs to cluster %s", e.Dir, e.Cluster)
 }
 
 // fetchProducerStates returns the cluster's deduplication state for any number of producers. It

@@ -21,9 +21,14 @@ import (
 // Missing values are submitted with a compare-and-swap on the cluster's checkpoint. They are thus
 // ingested once, even if the sender or another salvage submits them too.
 
-// StreamCluster is documented at raftfsm.StreamCluster.
+// StreamCluster is a Cluster that also accepts values of metric streams. A salvage resubmits
+// such values only to a StreamCluster.
 type StreamCluster interface {
 	Cluster
+
+	// HandInMarked submits up to MaxStreams stream updates, each for a different stream. An
+	// update has exactly one mark, which is a compare-and-swap on the stream's checkpoint. If the
+	// mark has no new value, the checkpoint is only read.
 	HandInMarked(ctx context.Context, list []storage.Marked) (MarkedAnswers, error)
 }
 
@@ -41,17 +46,19 @@ const (
 	streamExpiryMargin = time.Hour
 )
 
-// MarkedAnswers is documented at raftfsm.MarkedAnswers.
+// MarkedAnswers is the cluster's response to the stream updates of one call to HandInMarked.
 type MarkedAnswers struct {
+	// KnownFromMs is a time of the log clock. The cluster still has every stream checkpoint that
+	// was written after this time; older checkpoints may have expired.
 	KnownFromMs int64
 	Answers     []MarkedAnswer
 }
 
-// MarkedAnswer is documented at raftfsm.MarkedAnswer.
+// MarkedAnswer is the result for one element passed to HandInMarked.
 type MarkedAnswer struct {
 	Counted bool
-	Refused map[int]string
-	Mark    []byte
+	Refused map[int]string // reason for each rejected delta, keyed by index
+	Mark    []byte         // the cluster's current checkpoint, if Counted is false
 }
 
 // salvagedStreams holds the checkpoints of each stream in the log and in the cluster.

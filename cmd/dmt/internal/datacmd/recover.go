@@ -270,7 +270,7 @@ func checkOtherMembers(ctx context.Context, s cli.Streams, a *recoverArgs, r *ra
 
 // probeMember returns the status of m, or nil unless it responds at its address with the expected
 // member and cluster IDs.
-func (a *recoverArgs) probeMember(ctx context.Context, m raftfsm.Member, cluster string) (*client.Status, error) {
+func (a *recoverArgs) probeMember(ctx context.Context, m raftfsm.FormerPeer, cluster string) (*client.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.probeTimeout)
 	defer cancel()
 	o, err := a.peerConnection.Options()

@@ -31,7 +31,7 @@ func TestProbeMember_WithOtherCertificates(t *testing.T) {
 	a.peerConnection = cli.Connection{Certificates: cli.Certificates{Files: certs.Files{Cert: filepath.Join(dir, "c.crt"), Key: filepath.Join(dir, "c.key"), CA: filepath.Join(dir, certs.AuthorityCert)}}}
 	plain := httptest.NewServer(http.NotFoundHandler())
 	defer plain.Close()
-	member := raftfsm.Member{ID: "b", Address: plain.Listener.Addr().String()}
+	member := raftfsm.FormerPeer{ID: "b", Address: plain.Listener.Addr().String()}
 	if st, err := a.probeMember(t.Context(), member, ""); err == nil {
 		t.Errorf("a member without TLS: status %v, want an error", st)
 	}
@@ -89,7 +89,7 @@ func TestCheckOtherMembers_FailsUnlessForced(t *testing.T) {
 				server.Config.Protocols.SetUnencryptedHTTP2(true)
 				server.Start()
 				defer server.Close()
-				r.Others = append(r.Others, raftfsm.Member{ID: status.GetId(), Address: server.Listener.Addr().String(), Voter: true})
+				r.Others = append(r.Others, raftfsm.FormerPeer{ID: status.GetId(), Address: server.Listener.Addr().String(), Voter: true})
 			}
 
 			var notes strings.Builder
@@ -107,7 +107,7 @@ func TestCheckOtherMembers_FailsUnlessForced(t *testing.T) {
 func TestCheckOtherMembers_WithoutCredentials(t *testing.T) {
 	t.Parallel()
 	missing := filepath.Join(t.TempDir(), "missing")
-	r := &raftfsm.Recovery{ID: "a", Others: []raftfsm.Member{{ID: "b", Address: "127.0.0.1:1"}}}
+	r := &raftfsm.Recovery{ID: "a", Others: []raftfsm.FormerPeer{{ID: "b", Address: "127.0.0.1:1"}}}
 	for _, a := range []*recoverArgs{{}, {dryRun: true}, {force: true}} {
 		a.peerConnection.Certificates.Files = certs.Files{Cert: missing, Key: missing, CA: missing}
 		var notes strings.Builder
