@@ -245,9 +245,8 @@ func TestRivals_OnlyAMemberWatchesForThem(t *testing.T) {
 		c.restored.dir = c.newDir()
 		c.restored.start()
 		c.ready()
-		if err := first.Remove(t.Context(), first.ID()); err != nil {
-			t.Fatal(err)
-		}
+		c.remove(c.old[0])
+		time.Sleep(time.Second) // it receives its removal
 		if first.isRegrowing() {
 			t.Error("outside the configuration, isRegrowing = true, want false")
 		}

@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -117,4 +119,59 @@ func (s *sim) shrink() {
 		s.remove(m)
 		s.retire(m)
 	}
+}
+
+// shrinkToOne goes from two members to one several times, and then regrows the cluster.
+func (s *sim) shrinkToOne() {
+	for len(s.members()) > 2 {
+		m := s.members()[0]
+		s.remove(m)
+		s.retire(m)
+	}
+
+	rnd := rand.New(rand.NewPCG(s.plan.seed, 96))
+	for range 3 {
+		if !s.ready() || !s.commitAnywhere() {
+			return
+		}
+		s.removeLeaderOfTwo(rnd)
+		s.join()
+	}
+	s.join()
+}
+
+// removeLeaderOfTwo removes the leader over a bad link. Either member or both fail meanwhile, and must commit again
+// once they are back.
+func (s *sim) removeLeaderOfTwo(rnd *rand.Rand) {
+	leader := s.targetOf(simFault{leader: true})
+	other := s.others(leader)[0]
+	link := newSimBadLink(s.net, rnd, leader, other)
+	s.faults.Add(1)
+	s.log.Info("fault", "kind", "leader of two is removed", "leader", leader.id, "link", link)
+	if rnd.IntN(3) > 0 { // few transfers survive a bad link
+		s.net.setFilter(link.pass)
+	}
+
+	leader.mayBeRemoved.Store(true)
+	var removal sync.WaitGroup
+	removal.Go(func() {
+		for range 2 { // the first round may only transfer the leadership
+			err := s.tryMembers(func(ctx context.Context, n *Node) error { return n.Remove(ctx, leader.id) })
+			s.log.Info("event", "kind", "remove", "error", err)
+		}
+	})
+	s.net.sleep(s.scale(logUniform(rnd, 2*time.Millisecond, 200*time.Millisecond)))
+
+	down := [][]*simMember{{leader}, {other}, {leader, other}}[rnd.IntN(3)]
+	s.kill(down...)
+	close(link.released)
+	removal.Wait()
+
+	s.net.heal()
+	for _, m := range down {
+		s.start(m)
+	}
+	s.commitAnywhere()
+	s.remove(leader)
+	s.retire(leader)
 }

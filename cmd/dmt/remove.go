@@ -23,7 +23,8 @@ func newRemoveCmd(s cli.Streams) *cobra.Command {
 		Use:   "remove ID",
 		Short: "Remove a member from the cluster",
 		Long: `Remove removes a member from the cluster, whether or not it is running. Its data
-directory is left in place, but the cluster cannot use it again.
+directory is left in place, but the cluster cannot use it again. If the member is the
+leader, it first transfers its leadership; if that fails, it stays a member.
 
 During the alarm split_cluster, removing the restored or recovered member undoes its
 restore. The old members accept values again, and the restored cluster rejects them. Name

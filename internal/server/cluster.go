@@ -237,7 +237,7 @@ func (s *Server) Join(ctx context.Context, req *dmtv1.JoinRequest) (*dmtv1.JoinR
 	}, dmtv1connect.TrackerClient.Join)
 }
 
-// Remove removes a member from the cluster.
+// Remove removes a member from the cluster. If that is the leader, it steps down, and the retry reaches its successor.
 func (s *Server) Remove(ctx context.Context, req *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
 	return forward.AtLeader(ctx, s.forwarder, req, func(ctx context.Context, r *dmtv1.RemoveRequest) (*dmtv1.RemoveResponse, error) {
 		if err := checkMemberID(r.GetId()); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite/writetest"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -145,7 +146,7 @@ func TestRemoteWrite_KeepsPendingScrapesWhenSteppingDown(t *testing.T) {
 				case "transfer":
 					err = leader.Node().Transfer(t.Context(), "")
 				case "remove":
-					err = leader.Node().Remove(t.Context(), leader.Node().ID())
+					_, err = dial(t, follower).tracker().Remove(t.Context(), &dmtv1.RemoveRequest{Id: leader.Node().ID()})
 				case "shutdown":
 					err = leader.Shutdown(t.Context())
 				}

@@ -37,8 +37,8 @@ func NewRecover(s cli.Streams) *cobra.Command {
 		Short: "Restart a cluster from one member after losing its quorum",
 		Long: `Recover is for a cluster that has permanently lost a majority of its voters and cannot
 elect a leader. It makes one stopped survivor the only member; others can join later. It
-changes nothing on other machines. It also helps if a quorum runs, but elects no leader
-after a failed removal, or a join that a member of 0.10.1 has missed.
+changes nothing on other machines. It also helps if a quorum runs, but elects no leader,
+because the last one was lost for good while it removed a member.
 
 The survivor keeps its state file and every entry of its log, committed or not. An
 acknowledged write is preserved if this survivor was in the majority that stored it, so
