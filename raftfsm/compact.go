@@ -72,7 +72,7 @@ func (n *Node) PreparePurge(ctx context.Context) (Erasure, error) {
 
 	erasure, err := n.EraseUnusedNames(ctx)
 	if err != nil {
-		return erasure, err
+		return Erasure{}, err
 	}
 
 	// A log keeps its last applied entry, which may be the delete itself.

@@ -14,8 +14,6 @@ import (
 
 // Erasure is the result of EraseUnusedNames.
 type Erasure struct {
-	// Enabled is false below cluster format 10, where all names stay. The other fields are then zero.
-	Enabled bool
 	// Index is the leader's applied index after the sweep. No later entry holds an erased name, unless that name is
 	// sent or deleted again.
 	Index uint64
@@ -56,7 +54,7 @@ func (n *Node) EraseUnusedNames(ctx context.Context) (Erasure, error) {
 	if err != nil {
 		return Erasure{}, err
 	}
-	return Erasure{Enabled: true, Index: appliedIndex(n.db), LabelSets: erased.LabelSets, Nodes: erased.Nodes, Kept: erased.Kept}, nil
+	return Erasure{Index: appliedIndex(n.db), LabelSets: erased.LabelSets, Nodes: erased.Nodes, Kept: erased.Kept}, nil
 }
 
 // commitErase implements storage.CommitErase for a sweep that began in the given term.

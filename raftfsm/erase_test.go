@@ -30,7 +30,7 @@ func TestEraseUnusedNames_ReachesEveryMember(t *testing.T) {
 
 		leader := c.leader().running()
 		got, err := leader.EraseUnusedNames(t.Context())
-		if want := (Erasure{Enabled: true, Index: appliedIndex(leader.db), Nodes: 1}); err != nil || got != want {
+		if want := (Erasure{Index: appliedIndex(leader.db), Nodes: 1}); err != nil || got != want {
 			t.Errorf("EraseUnusedNames = %+v, %v; want %+v", got, err, want)
 		}
 
