@@ -43,17 +43,15 @@ type member struct {
 	url        *url.URL
 	transport  connect.HTTPClient
 	federation dmtv1connect.FederationClient
-	anyRelease dmtv1connect.FederationClient // skips the check of the release, which can take a further request
 }
 
 func newMember(address string, u *url.URL, reader connect.HTTPClient) *member {
-	check := &releaseCheck{base: reader, address: address, tracker: dmtv1connect.NewTrackerClient(reader, u.String(), responseLimit)}
+	check := &releaseCheck{base: reader, address: address}
 	return &member{
 		address:    address,
 		url:        u,
 		transport:  check,
 		federation: dmtv1connect.NewFederationClient(check, u.String(), responseLimit),
-		anyRelease: dmtv1connect.NewFederationClient(reader, u.String(), responseLimit),
 	}
 }
 
@@ -255,7 +253,7 @@ func (c *cluster) verifyID(ctx context.Context, id string) error {
 	defer cancel()
 	ids := inParallel(c.members, func(m *member) string {
 		req := new(dmtv1.IdentifyRequest)
-		res, err := m.anyRelease.Identify(ctx, req)
+		res, err := m.federation.Identify(ctx, req)
 		if err != nil {
 			return ""
 		}

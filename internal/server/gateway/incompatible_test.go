@@ -28,19 +28,7 @@ type scriptedMember struct {
 	dmtv1connect.UnimplementedFederationHandler
 	begun    *dmtv1.BeginResponse
 	messages []*dmtv1.ReadResponse
-	tracker  scriptedTracker
-}
-
-// scriptedTracker tells its version only in its status, as a member before 0.11.0 does.
-type scriptedTracker struct {
-	dmtv1connect.UnimplementedTrackerHandler
-	version     string
-	statusCalls int
-}
-
-func (s *scriptedTracker) Status(context.Context, *dmtv1.StatusRequest) (*dmtv1.StatusResponse, error) {
-	s.statusCalls++
-	return &dmtv1.StatusResponse{Version: s.version}, nil
+	release  string // stated in the header, unless it is empty
 }
 
 func (m *scriptedMember) Begin(context.Context, *dmtv1.BeginRequest) (*dmtv1.BeginResponse, error) {
@@ -64,17 +52,20 @@ func startScriptedCluster(t *testing.T) (*Clusters, *scriptedMember) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member := &scriptedMember{begun: begun, tracker: scriptedTracker{version: release.OldestPeer}}
+	member := &scriptedMember{begun: begun, release: release.OldestPeer}
 
 	network := new(memnet.Network)
 	l, err := network.Listen("127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	mux := http.NewServeMux()
-	mux.Handle(dmtv1connect.NewFederationHandler(member))
-	mux.Handle(dmtv1connect.NewTrackerHandler(&member.tracker))
-	server := &http.Server{Handler: mux}
+	_, handler := dmtv1connect.NewFederationHandler(member)
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if member.release != "" {
+			w.Header().Set(release.Header, member.release)
+		}
+		handler.ServeHTTP(w, r)
+	})}
 	go server.Serve(l)
 	t.Cleanup(func() { server.Close() })
 

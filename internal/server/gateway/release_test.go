@@ -28,16 +28,14 @@ func TestRelease_TooOldMemberGivesNoResult(t *testing.T) {
 			return err
 		}
 
-		for range 2 {
-			if err := begin(); err != nil || member.tracker.statusCalls != 1 {
-				t.Fatalf("begin with the oldest peer = %v after %d status calls, want nil after 1", err, member.tracker.statusCalls)
-			}
+		if err := begin(); err != nil {
+			t.Fatalf("begin with the oldest peer = %v, want nil", err)
 		}
 
-		member.tracker.version = "0.10.0"
-		time.Sleep(releaseTrustTime)
-		if err := begin(); stateOf(err) != api.ClusterOutdated || !strings.Contains(err.Error(), "start them with") {
-			t.Errorf("begin = %v, want an outdated cluster and the upgrade step", err)
+		for _, member.release = range []string{"0.10.2", ""} {
+			if err := begin(); stateOf(err) != api.ClusterOutdated || !strings.Contains(err.Error(), "start them with") {
+				t.Errorf("begin with the release %q = %v, want an outdated cluster and the upgrade step", member.release, err)
+			}
 		}
 	})
 }
