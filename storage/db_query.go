@@ -31,9 +31,9 @@ func (db *DB) QueryParts(ctx context.Context, q window.Query, form evaluate.Form
 	return db.runQuery(ctx, req, (*queryRun).evaluateAll)
 }
 
-// Outliers returns the nodes that move the overall median the most. q must be validated. Like
-// Query, it reads one snapshot, and it returns the same errors. Without data the result has no
-// nodes.
+// Outliers returns the nodes that differ most from the typical one, in the order of window.Outlier.Gap.
+// q must be validated. Like Query, it reads one snapshot, and it returns the same errors. Without data
+// the result has no nodes.
 //
 // It holds one encoded sketch per node, up to 128 MiB in all.
 func (db *DB) Outliers(ctx context.Context, q window.OutliersQuery) (evaluate.Ranking, error) {

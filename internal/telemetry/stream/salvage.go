@@ -54,7 +54,7 @@ func Salvage(checkpoint, from, to []byte) (next []byte, verdict Verdict, err err
 	header.LastMs = max(header.LastMs, ceilMs(lastPointTime(next)))
 
 	// The evidence may describe other points than the merged body, so it is kept only for held values. Their
-	// names come from this cluster, whose format may not allow any.
+	// names come from this cluster. Without names, no leader settles the values before a later lost write does.
 	var kept evidence
 	if after.evidence.held.kind != notHeld {
 		kept = after.evidence

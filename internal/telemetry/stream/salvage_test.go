@@ -241,7 +241,7 @@ func TestSalvage_CarriesHeldValuesWithoutTheirNames(t *testing.T) {
 
 	next := wantSalvage(t, "jump", backup, backup, holding, Counted)
 	if got := HoldingOf(next); got != HoldsNothing {
-		t.Errorf("HoldingOf(salvaged checkpoint) = %d, want no names, because the cluster may be at format 9", got)
+		t.Errorf("HoldingOf(salvaged checkpoint) = %d, want no names", got)
 	}
 	wantSalvage(t, "silence", next, holding, s.values[id.Key], Counted)
 }
