@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"go.etcd.io/bbolt"
+
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/query/usage"
 	"github.com/distributed-median-tracker/dmt/internal/retention"
@@ -99,6 +101,27 @@ func TestErasure_LeavesNoText(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Releases up to 0.11.0 list the names with escaped characters in a record of the archive. That record is not part of
+// the hash, and an erasure deletes it.
+func TestErasure_DeletesTheRecordOfEscapedNames(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("secret_uf6_ web", "lat web")
+	db.archiveAll()
+	err := db.file.Update(func(tx *bbolt.Tx) error {
+		w := rows.NewWriter(tx, nil)
+		w.Blocks("archive/catalogue").Put(rows.Key{Start: 5}, []byte("\x01\x0bsecret_uf6_"))
+		return w.Flush()
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	db.checkFile()
+
+	db.delete("secret_uf6_")
+	db.sweep(nil)
+	db.wantNoSecret()
 }
 
 func TestErasure_TakesNamesOutOfLaterCommands(t *testing.T) {

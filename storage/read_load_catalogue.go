@@ -48,17 +48,8 @@ func (l *loadedFile) readCatalogue(tx *bbolt.Tx) error {
 }
 
 func (l *catalogueLoader) readArchive() (err error) {
-	a := l.view.archive
-	if a == nil {
-		return nil
-	}
-	if l.groups, err = a.ResidentGroups(); err != nil {
-		return err
-	}
-
-	names, err := a.EscapedNames()
-	for _, name := range names {
-		l.catalogue.addEscapedName(name)
+	if a := l.view.archive; a != nil {
+		l.groups, err = a.ResidentGroups()
 	}
 	return err
 }

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"cmp"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -25,7 +24,6 @@ import (
 type catalogue struct {
 	mu sync.RWMutex // guards the fields below, and the metrics, families and totals that they point to
 	*residents
-	escapedNames map[string][]string // see DB.EscapedNames
 
 	// Totals are not replicated: each member builds its own. See state_totals.go.
 	totalSets                  []*totalSet
@@ -130,7 +128,7 @@ type metric struct {
 }
 
 func newCatalogue() *catalogue {
-	return &catalogue{residents: newResidents(), escapedNames: make(map[string][]string)}
+	return &catalogue{residents: newResidents()}
 }
 
 func newMetric(name string, number uint32) *metric {
@@ -178,7 +176,6 @@ func (c *catalogue) addResident(m *metric) {
 	m.unit = m.nameWithLabels().Unit()
 	m.family.list.add(m)
 
-	eachEscapedName(m.nameWithLabels(), c.addEscapedName)
 	c.addToTotals(m)
 }
 
@@ -486,29 +483,4 @@ func withUnprefixedLabelNames(labels []window.Label) []window.Label {
 		}
 	}
 	return labels
-}
-
-// escapedRune matches the form in which ingestion stores a character of a name that is not ASCII.
-var escapedRune = regexp.MustCompile(`_u([a-f][0-9a-f]|[1-9a-f][0-9a-f]{2,4})_`)
-
-// eachEscapedName calls fn for the name and the label names of a metric that have an escaped character.
-func eachEscapedName(m window.Metric, fn func(name string)) {
-	if !strings.Contains(string(m), "_u") || !escapedRune.MatchString(string(m)) {
-		return
-	}
-
-	if escapedRune.MatchString(m.Name()) {
-		fn(m.Name())
-	}
-	for _, l := range selectableLabels(m) {
-		if escapedRune.MatchString(l.Name) {
-			fn(l.Name)
-		}
-	}
-}
-
-func (c *catalogue) addEscapedName(name string) {
-	if old := escapedRune.ReplaceAllString(name, "_"); !slices.Contains(c.escapedNames[old], name) {
-		c.escapedNames[old] = append(c.escapedNames[old], strings.Clone(name))
-	}
 }

@@ -87,7 +87,6 @@ func (w *archiveWriter) addHashes(kind archive.Kind, names []archive.HashedName,
 // stay among the marks too.
 func (tx *rowTx) archiveMetrics(numbers []uint32, groups archive.Range) ([]archive.Numbered, error) {
 	records := make([]archive.Numbered, len(numbers))
-	escaped := make(map[string]bool)
 	reader := new(metricRowReader)
 	for i, n := range numbers {
 		tx.yielder.maybeYield(i, rollupRowsPerYield)
@@ -97,7 +96,6 @@ func (tx *rowTx) archiveMetrics(numbers []uint32, groups archive.Range) ([]archi
 		}
 
 		records[i] = archive.Numbered{Number: n, Metric: record}
-		eachEscapedName(newMetric(record.Row.Name, n).nameWithLabels(), func(name string) { escaped[name] = true })
 	}
 
 	if err := tx.summariseLivenessIn(records, groups); err != nil {
@@ -115,7 +113,7 @@ func (tx *rowTx) archiveMetrics(numbers []uint32, groups archive.Range) ([]archi
 		s.metricCount++
 		s.valuesEnd = max(s.valuesEnd, m.Values().To)
 	}
-	return records, cmp.Or(tx.archive.Add(records), tx.archive.AddEscapedNames(escaped), tx.writer.Err)
+	return records, cmp.Or(tx.archive.Add(records), tx.writer.Err)
 }
 
 // summariseLivenessIn sets the liveness of ascending records from their rows, which groups encloses.

@@ -374,7 +374,6 @@ func TestArchive_AnswersFromTheCatalogue(t *testing.T) {
 		}
 		note(db.Metrics(ctx, nil, Filter{}))
 		note(db.FirstValue(ctx, Filter{Names: []string{"lat"}, Labels: []LabelCondition{match.In("pod", podName(2, 1))}}))
-		note(db.Spellings())
 
 		for _, selector := range []string{"lat{*}", serviceMetric(0), serviceMetric(2)} {
 			texts := []string{podName(1, 2), podName(1, 3), "pod-2-*", "none*"}

@@ -316,7 +316,9 @@ func (x *eraser) renameMetrics() error {
 			}
 		}
 	}
-	return cmp.Or(x.archive.PruneEscapedNames(), x.writer.Err)
+
+	x.archive.DeleteEscapedNames()
+	return x.writer.Err
 }
 
 func (x *eraser) renameNodes() error {

@@ -52,7 +52,7 @@ func (s *session) startQuery(ctx context.Context, q window.Query, now time.Time,
 		nodes := t.checkNodes(r.fanOut)
 		a.Unmatched = nodes.Unmatched
 		notes := r.notesOn(t.sent.Metric.Name())
-		a.Warnings = slices.Concat(t.warnings, r.fanOut.warnOfWidening(), a.Warnings, notes.GetWarnings(), nodes.Warnings)
+		a.Warnings = slices.Concat(r.fanOut.warnOfWidening(), a.Warnings, notes.GetWarnings(), nodes.Warnings)
 
 		// A streamed query also asks for its metadata before it is complete.
 		if r.partials.peek() == nil {

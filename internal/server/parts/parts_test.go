@@ -1,14 +1,12 @@
 package parts
 
 import (
-	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/server/nodetest"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
 )
@@ -57,28 +55,6 @@ func TestRead_ContinuesOnlyInTheClusterOfBegin(t *testing.T) {
 			detail, _ := api.FromError(err)
 			if detail.GetReason() != api.ReasonClusterID || len(nodes) > 0 {
 				t.Errorf("Read with the ID %q in another cluster = %v, %v; want the reason %s", id, nodes, err, api.ReasonClusterID)
-			}
-		}
-	})
-}
-
-// A gateway that leaves the cycles to the members would misjudge which senders are late.
-func TestRead_RefusesAGatewayThatInfersNoCycles(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := openService(t, "own")
-		begun, err := s.Begin(t.Context(), new(dmtv1.BeginRequest))
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		for _, infersCycles := range []bool{true, false} {
-			req := &dmtv1.ReadRequest{
-				Kind: dmtv1.ReadRequest_LIVE_UNTIL, Arrivals: true, InfersCycles: infersCycles,
-				ClusterId: begun.GetClusterId(), Grid: begun.GetRetained(), Precision: begun.GetPrecision(),
-			}
-			err := s.Read(t.Context(), req, func(*dmtv1.ReadResponse) error { return nil })
-			if (err == nil) != infersCycles || err != nil && !errors.As(err, new(*release.TooOldError)) {
-				t.Errorf("Read with infers_cycles %v = %v, want a TooOldError only without it", infersCycles, err)
 			}
 		}
 	})

@@ -17,7 +17,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/promql"
-	"github.com/distributed-median-tracker/dmt/internal/server/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -133,11 +132,7 @@ func (p *apiRequest) labelValues() (dataWriter, error) {
 		own, err = p.metricNames()
 	default:
 		own, err = p.collectPerFilter(func(s *selectorWithFilter, f storage.Filter) ([]string, error) {
-			stored, err := (&spelling.Resolver{Source: p.reader, Span: f.Span}).Label(p.ctx, storage.Filter{Names: f.Names}, label)
-			if err != nil {
-				return nil, err
-			}
-			interpretations := promql.InterpretationsOf(stored, p.senderNodeLabel)
+			interpretations := promql.InterpretationsOf(label, p.senderNodeLabel)
 			if label == promql.NodeLabel && label != p.senderNodeLabel && (s.isUpSelector || p.upstream != nil && s.AnyName()) {
 				// The label "node" can mean dmt's node ID or a stored label from Kubernetes.
 				// Dashboards that query "up", or all of the upstream's metrics, expect the

@@ -16,18 +16,18 @@ import (
 func TestLists_ResolveAliases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, forwarder := nodetest.Open(t)
-		nodetest.Add(t, node, `gr_uf6__udf_e{stra_udf_e="x"}`, "a", 5)
+		nodetest.Add(t, node, `lat{route="x"}`, "a", 5)
 		nodetest.Add(t, node, `own{pod="p"}`, "b", 5)
 		m := metrics.New()
 		reader := query.NewReader(node, forwarder, nodetest.NoOutcomes{}, m.ObserveQuery)
 		mux := route.NewMux(Routes(reader, nodetest.Errors, m, Options{SenderNodeLabel: "pod"}), http.NotFound)
 		for target, want := range map[string]string{
 			`label/pod/values`: `["a","p"]`,
-			`label/pod/values?match[]=gr__e_count{stra_e="x"}`: `["a"]`,
-			`label/stra_e/values?match[]={pod="a"}`:            `["x"]`,
-			`labels?match[]=gr__e`:                             `["__name__","instance","node","pod","stra_udf_e"]`,
+			`label/pod/values?match[]=lat_count{route="x"}`: `["a"]`,
+			`label/route/values?match[]={pod="a"}`:          `["x"]`,
+			`labels?match[]=lat`:                            `["__name__","instance","node","pod","route"]`,
 
-			`series?match[]=gr__e`:       `[{"__name__":"gr_uf6__udf_e","instance":"a","node":"a","pod":"a","stra_udf_e":"x"}]`,
+			`series?match[]=lat`:         `[{"__name__":"lat","instance":"a","node":"a","pod":"a","route":"x"}]`,
 			`series?match[]=up{pod="a"}`: `[{"__name__":"up","instance":"a","pod":"a"}]`,
 		} {
 			w := httptest.NewRecorder()

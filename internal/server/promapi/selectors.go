@@ -1,7 +1,6 @@
 package promapi
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -9,7 +8,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/internal/server/promql"
-	"github.com/distributed-median-tracker/dmt/internal/server/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -67,15 +65,10 @@ func (p *apiRequest) selectorsWithFilters() ([]*selectorWithFilter, error) {
 	return list, nil
 }
 
-// parseSelector parses a match[] selector, and resolves its old spellings. Without an upstream
-// Prometheus, it warns if the metric is unknown. The exception is "up", which then selects all metrics.
-// The result has no filter yet.
+// parseSelector parses a match[] selector. Without an upstream Prometheus, it warns if the metric is unknown.
+// The exception is "up", which then selects all metrics. The result has no filter yet.
 func (p *apiRequest) parseSelector(text string) (selectorWithFilter, error) {
 	sel, err := promql.ParseSelector(text)
-	span, spanErr := p.requestedSpan()
-	if err = cmp.Or(err, spanErr); err == nil {
-		sel, err = sel.WithStoredNames(p.ctx, &spelling.Resolver{Source: p.reader, Span: span})
-	}
 	if err != nil || sel.Name() == "" || p.upstream != nil {
 		return selectorWithFilter{Selector: sel}, err
 	}

@@ -4,7 +4,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -38,35 +37,4 @@ func TestLabels_NodeSettings(t *testing.T) {
 	f(`increase(lat_count[1m])`, `{node="a"} 1; {node="b"} 2`)
 	f(`histogram_count(increase(lat{instance="a"}[1m]))`, `{node="a"} 1`)
 	f(`sum by (instance) (increase(lat_count{node="a"}[1m]))`, `{instance="a"} 1`)
-}
-
-func TestNames_OldSpellings(t *testing.T) {
-	s := newStore(t, window.ForeverTiers())
-	s.add(`gr__e{stra_e="x"}`, "a", begin, 1)
-	s.add(`gr_uf6__udf_e{__res_unit="s",stra_udf_e="x"}`, "a", begin+120, 1, 2)
-	s.add(`lat{stra_e="x"}`, "a", begin, 1)
-	s.add(`lat{stra_udf_e="x"}`, "a", begin+120, 1, 2)
-	for _, name := range []string{"b_ue4_r", "b_uf6_r", "t_ufc_r", "gr__e_other"} {
-		s.add(name, "a", begin+120, 1)
-	}
-	s.add("t_ufc_r", "a", begin-3*86400, 1)
-	s.add("t_r", "a", begin, 1)
-	for _, name := range []string{"gr__e", "lat"} {
-		sum := "sum by (stra_e) (increase(" + name + `_count{stra_e="x"}`
-		s.wantNoted(sum+"[1m]))", instant(60), `{stra_e="x"} 1`, "")
-		s.wantNoted(sum+"[1m]))", instant(180), `{stra_e="x"} 2`, "")
-		s.wantNoted(sum+"[3m]))", instant(180), `{stra_e="x"} 1`, "may continue as")
-	}
-	s.want(`increase(gr__e_seconds_count[1m])`, instant(180), `{instance="a",stra_udf_e="x"} 2`)
-	s.want(`sum without (stra_e) (increase(lat_count[1m]))`, instant(180), `{instance="a"} 2`)
-	s.wantNoted(`sum(increase(gr__e_other_count[1m]))`, instant(180), `{} 1`, "")
-	s.wantNoted(`sum(increase(gr__e_other_count[3m]))`, instant(180), `{} 1`, "")
-	s.wantNoted(`increase(b_r_count[1m])`, instant(180), "", "there is no metric")
-	s.want(`increase(t_r_count[1m])`, instant(180), "")
-
-	ctx := storage.VisibleNames(t.Context(), func(name string) bool { return name == "gr__e" })
-	r, err := Evaluator{Source: s.db, Now: time.Unix(s.now, 0), Tiers: s.tiers}.Eval(ctx, `increase(gr__e_count[1m])`, instant(180))
-	if err != nil || textOf(r) != "" {
-		t.Errorf("with a token for the old name: %+v, %v, want no series", r, err)
-	}
 }

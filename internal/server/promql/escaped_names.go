@@ -1,15 +1,12 @@
 package promql
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"strings"
 	"unicode"
 
-	"github.com/distributed-median-tracker/dmt/internal/server/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
-	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 // Metric and label names with non-ASCII characters are escaped at ingestion. An expression with the
@@ -46,56 +43,4 @@ func (v *evaluation) warnEscapedLabels(s *resolvedSelector) {
 			v.Warn("dmt escapes names that are not ASCII: write %.1000s for the label %.200s", escaped, name)
 		}
 	}
-}
-
-// resolveOldSeriesName replaces an old spelling at the start of a name such as gr__e_seconds_count.
-func resolveOldSeriesName(ctx context.Context, r *spelling.Resolver, name string) (string, error) {
-	candidates := candidateStoredNames(name)
-	for i, prefix := range candidates {
-		if len(r.Source.EscapedNames(prefix)) == 0 {
-			continue
-		}
-		if longer, err := r.Source.Names(ctx, storage.Filter{Names: candidates[:i]}); err != nil || len(longer) > 0 {
-			return name, err
-		}
-		if stored, err := r.Metric(ctx, prefix); err != nil || stored != prefix {
-			return stored + name[len(prefix):], err
-		}
-	}
-	return name, nil
-}
-
-// resolveOldLabels adds the old spellings of label names in the expression to s.storedByAlias.
-func (v *evaluation) resolveOldLabels(s *resolvedSelector, r *spelling.Resolver) error {
-	for name := range v.labelUsage.allLabelNames {
-		stored, err := r.Label(v.ctx, storage.Filter{Names: []string{s.name}}, name)
-		if err != nil {
-			return err
-		}
-		if stored != name {
-			s.storedByAlias[name] = stored
-			s.labelNames = slices.DeleteFunc(s.labelNames, func(label string) bool { return label == name })
-		}
-	}
-	return nil
-}
-
-// WithStoredNames returns s with stored names in place of the old spellings of its metric and labels.
-func (s Selector) WithStoredNames(ctx context.Context, r *spelling.Resolver) (Selector, error) {
-	if name := s.Name(); name != "" && s.matchesName(name) {
-		stored, err := resolveOldSeriesName(ctx, r, name)
-		if err != nil {
-			return s, err
-		}
-		s = s.WithoutName().WithName(stored)
-	}
-	var resolved Selector
-	for _, m := range s.matchers {
-		stored, err := r.Label(ctx, storage.Filter{Names: s.StoredNames(), Awaits: s.MayMatchRemoval}, m.Name)
-		if err != nil {
-			return s, err
-		}
-		resolved.matchers = append(resolved.matchers, renameMatcher(m, stored))
-	}
-	return resolved, nil
 }

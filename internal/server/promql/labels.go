@@ -21,7 +21,6 @@ import (
 //	instance, node   dmt's node
 //	pod              dmt's node, if that is Evaluator.SenderNodeLabel
 //	exported_node    a stored label called "node"
-//	stra_e           the stored label stra_udf_e; see package spelling
 //
 // One label can therefore have two names. The engine must see only one of them, or sum without
 // (instance) would aggregate nothing. Results use Prometheus' name, unless the expression uses the
@@ -99,16 +98,14 @@ func (s *resolvedSelector) storedName(name string) string {
 	if s.hasLabel(name) {
 		return name
 	}
-	if stored, ok := s.storedByAlias[name]; ok {
-		return stored
+	if name == s.senderNodeLabel {
+		return nodePseudoLabel
 	}
 	return resolveLabelAlias(name)
 }
 
 // labelUsage records which label names an expression uses, and where.
 type labelUsage struct {
-	// allLabelNames holds groupingLabelNames and the names in all matchers.
-	allLabelNames map[string]bool
 	// groupingLabelNames holds the names listed in the clauses by, without, on and ignoring, and
 	// the source labels of label_replace and label_join.
 	groupingLabelNames map[string]bool
@@ -129,22 +126,19 @@ type labelUsage struct {
 // aliases in matchers depend on the metric, so resolveSelector records those later.
 func collectLabelUsage(e parser.Expr) labelUsage {
 	usage := labelUsage{
-		allLabelNames: make(map[string]bool), groupingLabelNames: make(map[string]bool),
+		groupingLabelNames:     make(map[string]bool),
 		aliasesUsedInSelectors: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool),
 		unitMerges: make(map[*parser.VectorSelector]int),
 	}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		names, _ := groupingOrSourceLabels(node)
 		for _, name := range names {
-			usage.groupingLabelNames[name], usage.allLabelNames[name] = true, true
+			usage.groupingLabelNames[name] = true
 		}
 		if c, ok := node.(*parser.Call); ok && len(names) > 0 && stringLiteralValue(c.Args[1]) == NodeLabel && !slices.Contains(names, NodeLabel) {
 			usage.relabelingCreatesNodeLabel = true
 		}
 		if selector, ok := node.(*parser.VectorSelector); ok {
-			for _, m := range selector.LabelMatchers {
-				usage.allLabelNames[m.Name] = true
-			}
 			usage.isGroupedByUnit[selector] = slices.ContainsFunc(path, func(outer parser.Node) bool {
 				names, kept := groupingOrSourceLabels(outer)
 				return kept && slices.Contains(names, unitLabel)
@@ -224,11 +218,6 @@ func (v *evaluation) planResultLabels(r *sketchQuery) resultLabelPlan {
 			continue
 		}
 		names := slices.DeleteFunc(ShownNames(label), func(name string) bool { return name != label && r.hasLabel(name) })
-		for alias, stored := range r.storedByAlias {
-			if stored == label {
-				names = append(names, alias)
-			}
-		}
 		if names = v.labelNamesInResult(r, names); len(names) > 0 {
 			plan.groupBy, plan.groupLabelNames = append(plan.groupBy, label), append(plan.groupLabelNames, names)
 		}
@@ -275,12 +264,12 @@ func (v *evaluation) labelNamesInResult(r *sketchQuery, names []string) []string
 		return nil
 	}
 	chosen := v.labelUsage.chooseLabelAliases(slices.Clone(names))
-	switch _, isAlias := r.storedByAlias[chosen[0]]; {
+	switch {
 	case v.labelUsage.groupingLabelNames[chosen[0]]:
 	case v.PreferNodeLabel && chosen[0] == InstanceLabel:
 		chosen[0] = names[0]
-	case isAlias && !slices.Contains(nodeLabels, chosen[0]):
-		// A matcher on the sender's label or on an old spelling does not displace the default name.
+	case chosen[0] == r.senderNodeLabel && !slices.Contains(nodeLabels, chosen[0]):
+		// A matcher on the sender's label does not displace the default name.
 		chosen = lists.AppendMissing(chosen, names[0])
 	}
 	kept := slices.DeleteFunc(chosen, func(name string) bool { return !r.keepsLabel(name, names...) })

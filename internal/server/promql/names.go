@@ -6,7 +6,6 @@ import (
 
 	"github.com/prometheus/otlptranslator"
 
-	"github.com/distributed-median-tracker/dmt/internal/server/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -88,7 +87,7 @@ func candidateStoredNames(name string) (names []string) {
 
 // resolveName finds the stored metric that a selector refers to. It leaves s unresolved unless
 // exactly one metric matches.
-func (v *evaluation) resolveName(s *resolvedSelector, spellings *spelling.Resolver) (err error) {
+func (v *evaluation) resolveName(s *resolvedSelector) (err error) {
 	matchers := Selector{s.selector.LabelMatchers}
 	s.nameAsWritten = exactMetricName(matchers.matchers)
 	name := s.nameAsWritten
@@ -103,9 +102,7 @@ func (v *evaluation) resolveName(s *resolvedSelector, spellings *spelling.Resolv
 		}
 	}
 	if name != "" && matchers.matchesName(name) {
-		if name, err = resolveOldSeriesName(v.ctx, spellings, name); err == nil {
-			s.resolvedName, err = v.lookupMetric(name)
-		}
+		s.resolvedName, err = v.lookupMetric(name)
 	}
 	return err
 }

@@ -56,8 +56,6 @@ type Source interface {
 	BucketEdges(context.Context, storage.Filter, func(storage.Series, []float64)) error
 	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
 	Arrivals(context.Context, storage.Filter) (federation.Arrivals, error)
-	EscapedNames(old string) []string
-	FirstValue(context.Context, storage.Filter) (int64, error)
 }
 
 // Upstream evaluates an expression on another Prometheus. It returns the field "data" of the

@@ -13,7 +13,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
-	"github.com/distributed-median-tracker/dmt/internal/server/promql/spelling"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -27,10 +26,8 @@ type resolvedSelector struct {
 	nameAsWritten string // the metric name as written in the expression; empty if the selector has none
 	isAmbiguous   bool   // the matchers on the name may select more than one metric
 
-	labelNames []string // label names of the stored metrics, without the resource label prefix
-	// storedByAlias maps old spellings to stored labels, and Evaluator.SenderNodeLabel to
-	// nodePseudoLabel.
-	storedByAlias map[string]string
+	labelNames      []string // label names of the stored metrics, without the resource label prefix
+	senderNodeLabel string   // see Evaluator.SenderNodeLabel
 	// the metric has no ordinary label "unit", so that name means the resource label
 	unitIsResourceLabel bool
 	labelConditions     []storage.LabelCondition
@@ -55,11 +52,9 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	if s := v.resolvedBySelector[selector]; s != nil {
 		return s, nil
 	}
-	s := &resolvedSelector{selector: selector, blocks: &v.blocks, storedByAlias: make(map[string]string)}
+	s := &resolvedSelector{selector: selector, blocks: &v.blocks}
 	v.resolvedBySelector[selector] = s
-	span := window.Span{From: s.applyTimeModifiers(at.From) - ceilSeconds(length), To: s.applyTimeModifiers(at.To)}
-	spellings := &spelling.Resolver{Source: v.Source, Span: span}
-	if err := v.resolveName(s, spellings); err != nil || !s.isStored() {
+	if err := v.resolveName(s); err != nil || !s.isStored() {
 		return s, err
 	}
 	if s.units != nil {
@@ -67,7 +62,7 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	}
 	// Widen the span by the widest bucket, because query windows may be widened to whole buckets.
 	margin := int64(max(window.Day, v.Tiers[len(v.Tiers)-1].Width))
-	span = window.Span{From: span.From - margin, To: span.To + margin}
+	span := window.Span{From: s.applyTimeModifiers(at.From) - ceilSeconds(length) - margin, To: s.applyTimeModifiers(at.To) + margin}
 	stored, err := v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.labelConditions, Span: span})
 	if err == nil && len(stored) == 0 && v.Coverage != nil { // the upstream's history gets the labels of dmt's later data
 		stored, err = v.Source.LabelNames(v.ctx, storage.Filter{Names: []string{s.name}, Labels: s.labelConditions})
@@ -82,13 +77,7 @@ func (v *evaluation) resolveSelector(selector *parser.VectorSelector, length tim
 	s.labelNames = slices.Compact(slices.Sorted(slices.Values(s.labelNames)))
 	v.hasLabelNamedNode = v.hasLabelNamedNode || s.hasLabel(NodeLabel)
 	v.warnEscapedLabels(s)
-	if err := v.resolveOldLabels(s, spellings); err != nil {
-		return nil, err
-	}
-	v.Merge(Notes{Warnings: spellings.Warnings})
-	if v.SenderNodeLabel != "" {
-		s.storedByAlias[v.SenderNodeLabel] = nodePseudoLabel
-	}
+	s.senderNodeLabel = v.SenderNodeLabel
 	for _, m := range selector.LabelMatchers {
 		if err := v.addMatcher(s, m); err != nil {
 			return nil, err

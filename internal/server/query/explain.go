@@ -127,7 +127,6 @@ func readComparedWindows(
 // the metric, the spans, the warnings and the unmatched nodes of the result. q must not weight nodes.
 func (r *Reader) EachSeries(ctx context.Context, q window.Query, now time.Time, visit func(explain.Series) error) (window.Answer, error) {
 	began, a := time.Now(), window.Answer{}
-	a.Warnings = r.resolveOldSpellings(ctx, &q, now)
 	q.ByNode = true
 	read := func(ctx context.Context, q window.Query, send func(federation.Part) error) error {
 		if err := r.catchUpFor(ctx, q); err != nil {

@@ -110,11 +110,15 @@ func (r *Reader) SearchMetrics(ctx context.Context, s Search, limit int) (list [
 // Nodes lists the nodes that have values of metric.
 func (r *Reader) Nodes(ctx context.Context, f Freshness, metric window.Metric) ([]storage.NodeInfo, uint64, error) {
 	return runListRead(ctx, r, f, func(ctx context.Context, level window.Read) ([]storage.NodeInfo, uint64, error) {
-		q := window.Query{Metric: metric}
-		r.resolveOldSpellings(ctx, &q, r.Now())
-		nodes, index, err := r.raftNode.Nodes(ctx, level, q.Metric)
+		nodes, index, err := r.raftNode.Nodes(ctx, level, metric)
 		return nodes, index, r.quoteOutcomes(ctx, metric, err)
 	})
+}
+
+// FirstValue returns a lower bound on the time of the oldest value that matches f. It reads local state without
+// contacting the leader.
+func (r *Reader) FirstValue(ctx context.Context, f storage.Filter) (int64, error) {
+	return readLocal(ctx, r, r.raftNode.Store().FirstValue, f)
 }
 
 // Names returns the metric names that match f, each with its units. It reads local state without

@@ -78,7 +78,7 @@ func (r *Reader) Tiers() (window.Tiers, error) {
 // ChangedAt returns a log index after which the selected metrics have not changed.
 func (r *Reader) ChangedAt(sel window.Selector) (uint64, error) {
 	metric, one := sel.Metric()
-	if !one || mayHaveOldSpelling(r, metric) {
+	if !one {
 		metric = "" // stands for all metrics
 	}
 	return r.raftNode.Store().ChangedAt(metric)
@@ -180,8 +180,7 @@ func (r *Reader) Query(ctx context.Context, q window.Query, now time.Time) (wind
 
 // QueryParts is Query with results of a given form.
 func (r *Reader) QueryParts(ctx context.Context, q window.Query, now time.Time, form evaluate.Form) (evaluate.Parts, error) {
-	began, groupBy := time.Now(), q.GroupBy
-	warnings := r.resolveOldSpellings(ctx, &q, now)
+	began := time.Now()
 	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.Query) (evaluate.Parts, error) {
 		if err := r.catchUpFor(ctx, q); err != nil {
 			return evaluate.Parts{}, err
@@ -191,10 +190,7 @@ func (r *Reader) QueryParts(ctx context.Context, q window.Query, now time.Time, 
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
-	res.Warnings = slices.Concat(warnings, res.Warnings, r.Warnings(ctx, q.Metric.Name()))
-	for _, part := range res.All() {
-		RestoreGroupNames(part, groupBy)
-	}
+	res.Warnings = slices.Concat(res.Warnings, r.Warnings(ctx, q.Metric.Name()))
 
 	nodes, err := r.CheckNodes(ctx, q, len(res.Results) > 0)
 	res.Unmatched = nodes.Unmatched
@@ -206,7 +202,6 @@ func (r *Reader) QueryParts(ctx context.Context, q window.Query, now time.Time, 
 
 // CheckNodes checks the node names and patterns in q on this member; see hint.CheckNodes.
 func (r *Reader) CheckNodes(ctx context.Context, q window.Query, hasData bool) (hint.NodeCheck, error) {
-	r.resolveOldSpellings(ctx, &q, r.Now())
 	return hint.CheckNodes(ctx, r.raftNode.Store(), q, hasData)
 }
 
@@ -214,8 +209,7 @@ func (r *Reader) CheckNodes(ctx context.Context, q window.Query, hasData bool) (
 // query and each part of the result, as soon as that part is computed. For a query by node, send must not
 // read from r; see storage.DB.QueryStream.
 func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time, send func(window.Query, window.Answer) error) error {
-	began, merged, groupBy := time.Now(), 0, q.GroupBy
-	warnings := r.resolveOldSpellings(ctx, &q, now)
+	began, merged := time.Now(), 0
 
 	var nodes hint.NodeCheck
 	read := func(ctx context.Context, q window.Query, send func(window.Answer) error) (err error) {
@@ -232,10 +226,9 @@ func (r *Reader) QueryStream(ctx context.Context, q window.Query, now time.Time,
 		merged = part.BucketsMerged
 		// A part without results is the header of the response, which lists the unmatched nodes.
 		if len(part.Results) == 0 {
-			part.Warnings = slices.Concat(warnings, part.Warnings, r.Warnings(ctx, q.Metric.Name()), nodes.Warnings)
+			part.Warnings = slices.Concat(part.Warnings, r.Warnings(ctx, q.Metric.Name()), nodes.Warnings)
 			part.Unmatched = nodes.Unmatched
 		}
-		RestoreGroupNames(part.Results, groupBy)
 		return send(q, part)
 	})
 	if err == nil {
@@ -296,7 +289,6 @@ func (r *Reader) Arrivals(ctx context.Context, f storage.Filter) (federation.Arr
 
 // Sketches streams the stored rows that q selects to a callback.
 func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, send func([]storage.Row) error) (end ExportEnd, err error) {
-	r.resolveOldSpellings(ctx, &q, now)
 	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) (err error) {
 		if end.AppliedIndex, err = r.raftNode.Sketches(ctx, q, send); err != nil {
 			return err
@@ -310,7 +302,6 @@ func (r *Reader) Sketches(ctx context.Context, q window.Query, now time.Time, se
 
 // MergedSketches is Sketches with the rows of storage.DB.MergedSketches.
 func (r *Reader) MergedSketches(ctx context.Context, q window.Query, width window.Width, now time.Time, send func([]storage.Row) error) error {
-	r.resolveOldSpellings(ctx, &q, now)
 	read := func(ctx context.Context, q window.Query, send func([]storage.Row) error) error {
 		if err := r.catchUpFor(ctx, q); err != nil {
 			return err
@@ -324,7 +315,6 @@ func (r *Reader) MergedSketches(ctx context.Context, q window.Query, width windo
 // their number.
 func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time.Time, minTop int) (evaluate.Ranking, error) {
 	began := time.Now()
-	warnings := r.resolveOldSpellings(ctx, &q.Query, now)
 	res, err := runQuery(ctx, r, q, now, func(ctx context.Context, q window.OutliersQuery) (evaluate.Ranking, error) {
 		if err := r.catchUpFor(ctx, q.Query); err != nil {
 			return evaluate.Ranking{}, err
@@ -335,7 +325,7 @@ func (r *Reader) RankNodes(ctx context.Context, q window.OutliersQuery, now time
 	if err != nil {
 		return res, r.quoteOutcomes(ctx, q.Metric, err)
 	}
-	res.Warnings = slices.Concat(warnings, res.Warnings, r.Warnings(ctx, q.Metric.Name()))
+	res.Warnings = slices.Concat(res.Warnings, r.Warnings(ctx, q.Metric.Name()))
 
 	nodes, err := r.CheckNodes(ctx, q.Query, res.Nodes > 0)
 	res.Unmatched = nodes.Unmatched

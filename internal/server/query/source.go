@@ -102,6 +102,7 @@ type Source interface {
 	Nodes(context.Context, Freshness, window.Metric) ([]storage.NodeInfo, uint64, error)
 	ExpiredNames(context.Context, window.Span, storage.AwaitFunc) ([]string, error)
 	LabelValues(ctx context.Context, f storage.Filter, label string) ([]string, error)
+	FirstValue(context.Context, storage.Filter) (int64, error)
 	FirstSeries(ctx context.Context, f storage.Filter, limit int) ([]storage.Series, error)
 }
 

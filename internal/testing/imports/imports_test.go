@@ -116,7 +116,7 @@ func TestImports_TelemetryHasOnlyTheseUsers(t *testing.T) {
 		// They are sources of PromQL, or need the senders' intervals.
 		"internal/server/gateway": "layout promql promql/coverage",
 		"internal/server/parts":   "promql",
-		"internal/server/query":   "promql promql/spelling",
+		"internal/server/query":   "promql",
 		"internal/server/webui":   "promql",
 
 		// They limit or report all writes.

@@ -39,7 +39,7 @@ const (
 	sectionLiveness              // resident metric, 0
 	sectionTotals                // total, 0
 	sectionResidentGroups        // 0, 0
-	sectionEscapedNames          // 0, 0
+	sectionEscapedNames          // 0, 0; see DeleteEscapedNames
 )
 
 // Archive reads the tables in one transaction. If the reader belongs to a rows.Writer, it can write them

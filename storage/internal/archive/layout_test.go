@@ -61,7 +61,6 @@ func writeSample(t *testing.T, a Archive) {
 	must(t, a.AddHash(KindMetric, HashedName{HashOf("m"), 300}))
 	must(t, a.AddHash(KindNode, HashedName{HashOf("m"), 1}))
 	must(t, a.WidenNodeBounds(2, sampleBounds()))
-	must(t, a.AddEscapedNames(map[string]bool{"c": true, "b": true}))
 
 	a.PutLiveness(6, Liveness{span(90, 150), Range{1, 3}})
 	a.PutTotalSummary(9, sampleSummary)
@@ -96,11 +95,10 @@ var (
 	livenessRecord = record{"archive/catalogue", rows.Key{Start: 2, Metric: 6}, "3cb401 0102"}
 	summaryRecord  = record{"archive/catalogue", rows.Key{Start: 3, Metric: 9}, "016d 0bc801 01 0161"}
 	groupsRecord   = record{"archive/catalogue", rows.Key{Start: 4}, "03 0001"}
-	escapedRecord  = record{"archive/catalogue", rows.Key{Start: 5}, "02 0162 0163"}
 
 	sampleRecords = []record{
 		fullMetricRecord, idleMetricRecord, hashRecord, nodeHashRecord, chunkRecord, groupExtentRecord, chunkExtentRecord,
-		familyRecord, boundsRecord, livenessRecord, summaryRecord, groupsRecord, escapedRecord,
+		familyRecord, boundsRecord, livenessRecord, summaryRecord, groupsRecord,
 	}
 )
 
@@ -146,7 +144,6 @@ func readSample(a Archive) (results []any, err error) {
 	note(a.NodeBounds(2))
 	note(a.Liveness(6))
 	note(a.TotalSummary(9))
-	note(a.EscapedNames())
 	note(a.Families(window.MaxTime, window.MinTime))
 
 	groups, groupsErr := a.ResidentGroups()
@@ -177,7 +174,7 @@ func TestLayout_PinnedRecordsAreRead(t *testing.T) {
 	metrics := sampleMetrics()
 	want := []any{
 		metrics[0].Metric, (*Metric)(nil), metrics[1].Metric, []uint32{5, 300}, []uint32{1},
-		sampleBounds(), Liveness{span(90, 150), Range{1, 3}}, sampleSummary, []string{"b", "c"},
+		sampleBounds(), Liveness{span(90, 150), Range{1, 3}}, sampleSummary,
 		[]Family{{ID: 5, Name: "m", Span: span(40, 150), Labels: []string{window.UnitLabel, "a"}, Units: []string{"s"}}},
 		[]uint32{1, 1, 3, 3}, []uint32{129, 130},
 		[]Extent{{math.MaxUint32, span(40, 150), span(40, 100)}}, []member{newMember(metrics[0]), newMember(metrics[1])},
@@ -307,7 +304,7 @@ func FuzzChunk(f *testing.F) {
 
 // FuzzSmallRecords covers the decoders of the catalogue and of the table of hashes.
 func FuzzSmallRecords(f *testing.F) {
-	for _, r := range []record{hashRecord, familyRecord, boundsRecord, livenessRecord, summaryRecord, groupsRecord, escapedRecord} {
+	for _, r := range []record{hashRecord, familyRecord, boundsRecord, livenessRecord, summaryRecord, groupsRecord} {
 		f.Add(r.bytes())
 	}
 

@@ -1,10 +1,6 @@
 package archive
 
 import (
-	"maps"
-	"slices"
-	"strings"
-
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -48,48 +44,8 @@ func (a Archive) PutTotalSummary(total uint32, s TotalSummary) {
 	table.Put(key, appendStrings(value, s.Varying))
 }
 
-// EscapedNames returns the metric and label names with escaped characters that were stored, in no order.
-func (a Archive) EscapedNames() (names []string, err error) {
-	_, err = a.read(tableCatalogue, rows.Key{Start: sectionEscapedNames}, func(r *binread.Reader) { names = readStrings(r, "names") })
-	return names, err
-}
-
-// AddEscapedNames adds to the result of EscapedNames.
-func (a Archive) AddEscapedNames(added map[string]bool) error {
-	stored, err := a.EscapedNames()
-	if err != nil {
-		return err
-	}
-
-	all := slices.AppendSeq(slices.Clone(stored), maps.Keys(added))
-	slices.Sort(all)
-	if all = slices.Compact(all); len(all) > len(stored) {
-		a.Rows.Blocks(tableCatalogue).Put(rows.Key{Start: sectionEscapedNames}, appendStrings(nil, all))
-	}
-	return nil
-}
-
-// PruneEscapedNames removes the names that no family has any more from the result of EscapedNames.
-func (a Archive) PruneEscapedNames() error {
-	names, err := a.EscapedNames()
-	if len(names) == 0 || err != nil {
-		return err
-	}
-	families, err := a.Families(window.MaxTime, window.MinTime)
-	if err != nil {
-		return err
-	}
-
-	isUsed := make(map[string]bool)
-	for _, f := range families {
-		isUsed[strings.TrimPrefix(f.Name, rows.ShadowMark)] = true
-		for _, label := range f.Labels {
-			isUsed[label] = true
-			isUsed[strings.TrimPrefix(label, window.ResourcePrefix)] = true
-		}
-	}
-
-	names = slices.DeleteFunc(names, func(name string) bool { return !isUsed[name] })
-	a.Rows.Blocks(tableCatalogue).Put(rows.Key{Start: sectionEscapedNames}, appendStrings(nil, names))
-	return nil
+// DeleteEscapedNames deletes the record in which releases up to 0.11.0 list the metric and label names that have
+// escaped characters. Nothing reads it, but it would keep an erased name in the file.
+func (a Archive) DeleteEscapedNames() {
+	a.Rows.Blocks(tableCatalogue).Delete(rows.Key{Start: sectionEscapedNames})
 }

@@ -368,19 +368,16 @@ type BeginResponse struct {
 	// In the syntax of a retention file.
 	Tiers    string `protobuf:"bytes,4,opt,name=tiers,proto3" json:"tiers,omitempty"`
 	Retained *Grid  `protobuf:"bytes,5,opt,name=retained,proto3" json:"retained,omitempty"`
-	// stale_cause as a whole sentence. Gateways of 0.10.2 read it to tell whether the data is stale.
-	StaleNotice string `protobuf:"bytes,6,opt,name=stale_notice,json=staleNotice,proto3" json:"stale_notice,omitempty"`
-	StaleCause  string `protobuf:"bytes,70,opt,name=stale_cause,json=staleCause,proto3" json:"stale_cause,omitempty"`
+	// Why the data may be out of date. Empty if it is current.
+	StaleCause string `protobuf:"bytes,70,opt,name=stale_cause,json=staleCause,proto3" json:"stale_cause,omitempty"`
 	// With stale_cause, the time up to which the member has all values, in Unix milliseconds.
 	CompleteUntilMs int64 `protobuf:"varint,11,opt,name=complete_until_ms,json=completeUntilMs,proto3" json:"complete_until_ms,omitempty"`
 	HasTokens       bool  `protobuf:"varint,7,opt,name=has_tokens,json=hasTokens,proto3" json:"has_tokens,omitempty"`
 	// The caller's token is limited, and these are its sorted patterns of metric names.
 	Limited        bool     `protobuf:"varint,8,opt,name=limited,proto3" json:"limited,omitempty"`
 	MetricPatterns []string `protobuf:"bytes,9,rep,name=metric_patterns,json=metricPatterns,proto3" json:"metric_patterns,omitempty"`
-	// The escaped metric and label names that the caller may see, by their old spelling.
-	Spellings     map[string]*Texts `protobuf:"bytes,10,rep,name=spellings,proto3" json:"spellings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BeginResponse) Reset() {
@@ -448,13 +445,6 @@ func (x *BeginResponse) GetRetained() *Grid {
 	return nil
 }
 
-func (x *BeginResponse) GetStaleNotice() string {
-	if x != nil {
-		return x.StaleNotice
-	}
-	return ""
-}
-
 func (x *BeginResponse) GetStaleCause() string {
 	if x != nil {
 		return x.StaleCause
@@ -486,13 +476,6 @@ func (x *BeginResponse) GetLimited() bool {
 func (x *BeginResponse) GetMetricPatterns() []string {
 	if x != nil {
 		return x.MetricPatterns
-	}
-	return nil
-}
-
-func (x *BeginResponse) GetSpellings() map[string]*Texts {
-	if x != nil {
-		return x.Spellings
 	}
 	return nil
 }
@@ -729,7 +712,7 @@ type ReadRequest struct {
 	Time      int64            `protobuf:"zigzag64,13,opt,name=time,proto3" json:"time,omitempty"`
 	// With LIVE_UNTIL, asks for DB.Arrivals instead, as one row.
 	Arrivals bool `protobuf:"varint,14,opt,name=arrivals,proto3" json:"arrivals,omitempty"`
-	// Always set with arrivals. A member of 0.10.2 reads it, and otherwise also infers the senders' cycles.
+	// Always set with arrivals. A member of 0.11.0 refuses the request without it.
 	InfersCycles bool `protobuf:"varint,15,opt,name=infers_cycles,json=infersCycles,proto3" json:"infers_cycles,omitempty"`
 	// With NAMES, asks for DB.ExpiredNames instead.
 	Expired bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
@@ -1289,8 +1272,6 @@ type ReadHead struct {
 	Notes map[string]*NameNotes `protobuf:"bytes,15,rep,name=notes,proto3" json:"notes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// As in window.Answer.
 	ExpiredBefore *int64 `protobuf:"zigzag64,16,opt,name=expired_before,json=expiredBefore,proto3,oneof" json:"expired_before,omitempty"`
-	// Set if the query has calendar fields. A gateway of 0.10.2 reads it, and otherwise fails such a query.
-	AppliedCalendar bool `protobuf:"varint,17,opt,name=applied_calendar,json=appliedCalendar,proto3" json:"applied_calendar,omitempty"`
 	// As Calendar.widened.
 	WidenedCalendar bool `protobuf:"varint,18,opt,name=widened_calendar,json=widenedCalendar,proto3" json:"widened_calendar,omitempty"`
 	// The names that the listing omits because of awaited_names, in text, with their units.
@@ -1448,13 +1429,6 @@ func (x *ReadHead) GetExpiredBefore() int64 {
 		return *x.ExpiredBefore
 	}
 	return 0
-}
-
-func (x *ReadHead) GetAppliedCalendar() bool {
-	if x != nil {
-		return x.AppliedCalendar
-	}
-	return false
 }
 
 func (x *ReadHead) GetWidenedCalendar() bool {
@@ -2028,27 +2002,22 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12 \n" +
 	"\fmay_be_stale\x18\x03 \x01(\bR\n" +
 	"mayBeStale\x12\x0e\n" +
-	"\x02tz\x18\x04 \x01(\tR\x02tz\"\x94\x04\n" +
+	"\x02tz\x18\x04 \x01(\tR\x02tz\"\x85\x03\n" +
 	"\rBeginResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12\x1c\n" +
 	"\tprecision\x18\x03 \x01(\rR\tprecision\x12\x14\n" +
 	"\x05tiers\x18\x04 \x01(\tR\x05tiers\x12(\n" +
-	"\bretained\x18\x05 \x01(\v2\f.dmt.v1.GridR\bretained\x12!\n" +
-	"\fstale_notice\x18\x06 \x01(\tR\vstaleNotice\x12\x1f\n" +
+	"\bretained\x18\x05 \x01(\v2\f.dmt.v1.GridR\bretained\x12\x1f\n" +
 	"\vstale_cause\x18F \x01(\tR\n" +
 	"staleCause\x12*\n" +
 	"\x11complete_until_ms\x18\v \x01(\x03R\x0fcompleteUntilMs\x12\x1d\n" +
 	"\n" +
 	"has_tokens\x18\a \x01(\bR\thasTokens\x12\x18\n" +
 	"\alimited\x18\b \x01(\bR\alimited\x12'\n" +
-	"\x0fmetric_patterns\x18\t \x03(\tR\x0emetricPatterns\x12B\n" +
-	"\tspellings\x18\n" +
-	" \x03(\v2$.dmt.v1.BeginResponse.SpellingsEntryR\tspellings\x1aK\n" +
-	"\x0eSpellingsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\x12#\n" +
-	"\x05value\x18\x02 \x01(\v2\r.dmt.v1.TextsR\x05value:\x028\x01\"\x1d\n" +
+	"\x0fmetric_patterns\x18\t \x03(\tR\x0emetricPatternsJ\x04\b\x06\x10\aJ\x04\b\n" +
+	"\x10\vR\fstale_noticeR\tspellings\"\x1d\n" +
 	"\x05Texts\x12\x14\n" +
 	"\x05texts\x18\x01 \x03(\tR\x05texts\".\n" +
 	"\bTimeSpan\x12\x12\n" +
@@ -2133,7 +2102,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04head\x18\x01 \x01(\v2\x10.dmt.v1.ReadHeadR\x04head\x12\x1f\n" +
 	"\x04rows\x18\x02 \x03(\v2\v.dmt.v1.RowR\x04rows\x12\x1f\n" +
 	"\x04gaps\x18\x03 \x03(\v2\v.dmt.v1.RowR\x04gaps\x12!\n" +
-	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xb6\a\n" +
+	"\x03end\x18\x04 \x01(\v2\x0f.dmt.v1.ReadEndR\x03end\"\xa3\a\n" +
 	"\bReadHead\x12\x18\n" +
 	"\aunknown\x18\x01 \x01(\tR\aunknown\x12,\n" +
 	"\x0fall_quarantined\x18F \x01(\bH\x00R\x0eallQuarantined\x88\x01\x01\x12#\n" +
@@ -2155,7 +2124,6 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\tunmatched\x18\x0e \x01(\v2\x13.dmt.v1.NodeMatchesR\tunmatched\x121\n" +
 	"\x05notes\x18\x0f \x03(\v2\x1b.dmt.v1.ReadHead.NotesEntryR\x05notes\x12*\n" +
 	"\x0eexpired_before\x18\x10 \x01(\x12H\x01R\rexpiredBefore\x88\x01\x01\x12)\n" +
-	"\x10applied_calendar\x18\x11 \x01(\bR\x0fappliedCalendar\x12)\n" +
 	"\x10widened_calendar\x18\x12 \x01(\bR\x0fwidenedCalendar\x12%\n" +
 	"\aomitted\x18\x13 \x03(\v2\v.dmt.v1.RowR\aomitted\x12\x1a\n" +
 	"\bwidening\x18\x14 \x03(\tR\bwidening\x1aK\n" +
@@ -2164,7 +2132,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x05value\x18\x02 \x01(\v2\x11.dmt.v1.NameNotesR\x05value:\x028\x01B\x12\n" +
 	"\x10_all_quarantinedB\x11\n" +
-	"\x0f_expired_before\"y\n" +
+	"\x0f_expired_beforeJ\x04\b\x11\x10\x12R\x10applied_calendar\"y\n" +
 	"\rAlignedWindow\x12&\n" +
 	"\x05outer\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x05outer\x12&\n" +
 	"\x05inner\x18\x02 \x01(\v2\x10.dmt.v1.TimeSpanR\x05inner\x12\x18\n" +
@@ -2235,7 +2203,7 @@ func file_dmt_v1_federation_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_federation_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_dmt_v1_federation_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_dmt_v1_federation_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_dmt_v1_federation_proto_goTypes = []any{
 	(IdentifyRequest_Permission)(0), // 0: dmt.v1.IdentifyRequest.Permission
 	(ReadRequest_Kind)(0),           // 1: dmt.v1.ReadRequest.Kind
@@ -2260,67 +2228,64 @@ var file_dmt_v1_federation_proto_goTypes = []any{
 	(*ReadEnd)(nil),                 // 20: dmt.v1.ReadEnd
 	(*Absence)(nil),                 // 21: dmt.v1.Absence
 	(*NameNotes)(nil),               // 22: dmt.v1.NameNotes
-	nil,                             // 23: dmt.v1.BeginResponse.SpellingsEntry
-	nil,                             // 24: dmt.v1.ReadHead.NotesEntry
-	(*StatusResponse)(nil),          // 25: dmt.v1.StatusResponse
-	(*QueryRequest)(nil),            // 26: dmt.v1.QueryRequest
-	(*NodeMatches)(nil),             // 27: dmt.v1.NodeMatches
-	(*QuarantineInfo)(nil),          // 28: dmt.v1.QuarantineInfo
+	nil,                             // 23: dmt.v1.ReadHead.NotesEntry
+	(*StatusResponse)(nil),          // 24: dmt.v1.StatusResponse
+	(*QueryRequest)(nil),            // 25: dmt.v1.QueryRequest
+	(*NodeMatches)(nil),             // 26: dmt.v1.NodeMatches
+	(*QuarantineInfo)(nil),          // 27: dmt.v1.QuarantineInfo
 }
 var file_dmt_v1_federation_proto_depIdxs = []int32{
 	0,  // 0: dmt.v1.IdentifyRequest.permission:type_name -> dmt.v1.IdentifyRequest.Permission
-	25, // 1: dmt.v1.IdentifyResponse.status:type_name -> dmt.v1.StatusResponse
+	24, // 1: dmt.v1.IdentifyResponse.status:type_name -> dmt.v1.StatusResponse
 	8,  // 2: dmt.v1.BeginResponse.retained:type_name -> dmt.v1.Grid
-	23, // 3: dmt.v1.BeginResponse.spellings:type_name -> dmt.v1.BeginResponse.SpellingsEntry
-	9,  // 4: dmt.v1.Grid.wide:type_name -> dmt.v1.WideSpan
-	7,  // 5: dmt.v1.WideSpan.span:type_name -> dmt.v1.TimeSpan
-	1,  // 6: dmt.v1.ReadRequest.kind:type_name -> dmt.v1.ReadRequest.Kind
-	8,  // 7: dmt.v1.ReadRequest.grid:type_name -> dmt.v1.Grid
-	26, // 8: dmt.v1.ReadRequest.query:type_name -> dmt.v1.QueryRequest
-	11, // 9: dmt.v1.ReadRequest.filter:type_name -> dmt.v1.SeriesFilter
-	14, // 10: dmt.v1.ReadRequest.partials:type_name -> dmt.v1.PartialsOptions
-	13, // 11: dmt.v1.ReadRequest.search:type_name -> dmt.v1.MetricSearch
-	6,  // 12: dmt.v1.ReadRequest.awaited_names:type_name -> dmt.v1.Texts
-	6,  // 13: dmt.v1.SeriesFilter.names:type_name -> dmt.v1.Texts
-	12, // 14: dmt.v1.SeriesFilter.conditions:type_name -> dmt.v1.LabelCondition
-	7,  // 15: dmt.v1.SeriesFilter.span:type_name -> dmt.v1.TimeSpan
-	7,  // 16: dmt.v1.PartialsOptions.windows:type_name -> dmt.v1.TimeSpan
-	7,  // 17: dmt.v1.PartialsOptions.all_time:type_name -> dmt.v1.TimeSpan
-	16, // 18: dmt.v1.ReadResponse.head:type_name -> dmt.v1.ReadHead
-	18, // 19: dmt.v1.ReadResponse.rows:type_name -> dmt.v1.Row
-	18, // 20: dmt.v1.ReadResponse.gaps:type_name -> dmt.v1.Row
-	20, // 21: dmt.v1.ReadResponse.end:type_name -> dmt.v1.ReadEnd
-	8,  // 22: dmt.v1.ReadHead.grid:type_name -> dmt.v1.Grid
-	7,  // 23: dmt.v1.ReadHead.span:type_name -> dmt.v1.TimeSpan
-	7,  // 24: dmt.v1.ReadHead.result_span:type_name -> dmt.v1.TimeSpan
-	7,  // 25: dmt.v1.ReadHead.examined:type_name -> dmt.v1.TimeSpan
-	7,  // 26: dmt.v1.ReadHead.values:type_name -> dmt.v1.TimeSpan
-	17, // 27: dmt.v1.ReadHead.windows:type_name -> dmt.v1.AlignedWindow
-	18, // 28: dmt.v1.ReadHead.units:type_name -> dmt.v1.Row
-	27, // 29: dmt.v1.ReadHead.unmatched:type_name -> dmt.v1.NodeMatches
-	24, // 30: dmt.v1.ReadHead.notes:type_name -> dmt.v1.ReadHead.NotesEntry
-	18, // 31: dmt.v1.ReadHead.omitted:type_name -> dmt.v1.Row
-	7,  // 32: dmt.v1.AlignedWindow.outer:type_name -> dmt.v1.TimeSpan
-	7,  // 33: dmt.v1.AlignedWindow.inner:type_name -> dmt.v1.TimeSpan
-	7,  // 34: dmt.v1.Row.live:type_name -> dmt.v1.TimeSpan
-	19, // 35: dmt.v1.Row.arrivals:type_name -> dmt.v1.Arrivals
-	21, // 36: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
-	7,  // 37: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
-	18, // 38: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
-	28, // 39: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
-	6,  // 40: dmt.v1.BeginResponse.SpellingsEntry.value:type_name -> dmt.v1.Texts
-	22, // 41: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
-	2,  // 42: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
-	4,  // 43: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
-	10, // 44: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
-	3,  // 45: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
-	5,  // 46: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
-	15, // 47: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
-	45, // [45:48] is the sub-list for method output_type
-	42, // [42:45] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	9,  // 3: dmt.v1.Grid.wide:type_name -> dmt.v1.WideSpan
+	7,  // 4: dmt.v1.WideSpan.span:type_name -> dmt.v1.TimeSpan
+	1,  // 5: dmt.v1.ReadRequest.kind:type_name -> dmt.v1.ReadRequest.Kind
+	8,  // 6: dmt.v1.ReadRequest.grid:type_name -> dmt.v1.Grid
+	25, // 7: dmt.v1.ReadRequest.query:type_name -> dmt.v1.QueryRequest
+	11, // 8: dmt.v1.ReadRequest.filter:type_name -> dmt.v1.SeriesFilter
+	14, // 9: dmt.v1.ReadRequest.partials:type_name -> dmt.v1.PartialsOptions
+	13, // 10: dmt.v1.ReadRequest.search:type_name -> dmt.v1.MetricSearch
+	6,  // 11: dmt.v1.ReadRequest.awaited_names:type_name -> dmt.v1.Texts
+	6,  // 12: dmt.v1.SeriesFilter.names:type_name -> dmt.v1.Texts
+	12, // 13: dmt.v1.SeriesFilter.conditions:type_name -> dmt.v1.LabelCondition
+	7,  // 14: dmt.v1.SeriesFilter.span:type_name -> dmt.v1.TimeSpan
+	7,  // 15: dmt.v1.PartialsOptions.windows:type_name -> dmt.v1.TimeSpan
+	7,  // 16: dmt.v1.PartialsOptions.all_time:type_name -> dmt.v1.TimeSpan
+	16, // 17: dmt.v1.ReadResponse.head:type_name -> dmt.v1.ReadHead
+	18, // 18: dmt.v1.ReadResponse.rows:type_name -> dmt.v1.Row
+	18, // 19: dmt.v1.ReadResponse.gaps:type_name -> dmt.v1.Row
+	20, // 20: dmt.v1.ReadResponse.end:type_name -> dmt.v1.ReadEnd
+	8,  // 21: dmt.v1.ReadHead.grid:type_name -> dmt.v1.Grid
+	7,  // 22: dmt.v1.ReadHead.span:type_name -> dmt.v1.TimeSpan
+	7,  // 23: dmt.v1.ReadHead.result_span:type_name -> dmt.v1.TimeSpan
+	7,  // 24: dmt.v1.ReadHead.examined:type_name -> dmt.v1.TimeSpan
+	7,  // 25: dmt.v1.ReadHead.values:type_name -> dmt.v1.TimeSpan
+	17, // 26: dmt.v1.ReadHead.windows:type_name -> dmt.v1.AlignedWindow
+	18, // 27: dmt.v1.ReadHead.units:type_name -> dmt.v1.Row
+	26, // 28: dmt.v1.ReadHead.unmatched:type_name -> dmt.v1.NodeMatches
+	23, // 29: dmt.v1.ReadHead.notes:type_name -> dmt.v1.ReadHead.NotesEntry
+	18, // 30: dmt.v1.ReadHead.omitted:type_name -> dmt.v1.Row
+	7,  // 31: dmt.v1.AlignedWindow.outer:type_name -> dmt.v1.TimeSpan
+	7,  // 32: dmt.v1.AlignedWindow.inner:type_name -> dmt.v1.TimeSpan
+	7,  // 33: dmt.v1.Row.live:type_name -> dmt.v1.TimeSpan
+	19, // 34: dmt.v1.Row.arrivals:type_name -> dmt.v1.Arrivals
+	21, // 35: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
+	7,  // 36: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
+	18, // 37: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
+	27, // 38: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
+	22, // 39: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
+	2,  // 40: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
+	4,  // 41: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
+	10, // 42: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
+	3,  // 43: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
+	5,  // 44: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
+	15, // 45: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
+	43, // [43:46] is the sub-list for method output_type
+	40, // [40:43] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_federation_proto_init() }
@@ -2337,7 +2302,7 @@ func file_dmt_v1_federation_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_federation_proto_rawDesc), len(file_dmt_v1_federation_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   23,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
