@@ -131,11 +131,10 @@ func (s *sim) shrinkToOne() {
 
 	rnd := rand.New(rand.NewPCG(s.plan.seed, 96))
 	for range 3 {
-		if !s.ready() || !s.commitAnywhere() {
-			return
+		if s.ready() && s.commitAnywhere() {
+			s.removeLeaderOfTwo(rnd)
+			s.join()
 		}
-		s.removeLeaderOfTwo(rnd)
-		s.join()
 	}
 	s.join()
 }
