@@ -180,11 +180,11 @@ func (a *changesArgs) csvTable(changes window.Changes) cli.Table {
 			factor = strconv.FormatFloat(c.Factor, 'g', 4, 64)
 		}
 
-		row := []string{c.Name, a.Time(c.Since()), until, string(c.Change), string(c.Statistic), factor}
+		row := cli.Text(c.Name, a.Time(c.Since()), until, string(c.Change), string(c.Statistic)).Numbers(factor)
 		for _, e := range []sketch.Estimate{c.Before.Median, c.After.Median, c.Before.P99, c.After.P99} {
-			row = append(row, a.Estimate(e)...)
+			row = row.Numbers(a.Estimate(e)...)
 		}
-		t.Add(append(row, locateChange(c), a.explainCommand(c))...)
+		t.AddRow(row.Text(locateChange(c), a.explainCommand(c)))
 	}
 	return t
 }

@@ -71,9 +71,9 @@ func membersTable(o *cli.Output, st *dmtv1.StatusResponse) cli.Table {
 	hasLeader := slices.ContainsFunc(st.GetMembers(), func(m *dmtv1.Member) bool { return m.GetLeader() && m.GetReachable() })
 	for _, m := range st.GetMembers() {
 		ifReachable := func(s string) string { return dashIfUnknown(o, s, m.GetReachable()) }
-		t.Add(m.GetId(), m.GetAddress(), memberRole(m), yesNo(m.GetReachable()), ifReachable(strconv.FormatUint(m.GetAppliedIndex(), 10)),
+		t.AddRow(cli.Text(m.GetId(), m.GetAddress(), memberRole(m), yesNo(m.GetReachable())).Numbers(ifReachable(strconv.FormatUint(m.GetAppliedIndex(), 10)),
 			dashIfUnknown(o, o.Bytes(m.GetFreeDiskBytes()), m.GetReachable() && m.GetFreeDiskBytes() >= 0),
-			dashIfUnknown(o, fmt.Sprint(clockSkew(m)), m.GetReachable() && hasLeader), ifReachable(m.GetVersion()))
+			dashIfUnknown(o, fmt.Sprint(clockSkew(m)), m.GetReachable() && hasLeader)).Text(ifReachable(m.GetVersion())))
 	}
 	return t
 }
@@ -89,7 +89,7 @@ func writeGatewayMembers(s cli.Streams, o *cli.Output, st *dmtv1.StatusResponse)
 			continue
 		}
 		for _, row := range membersTable(o, c.GetStatus()).Rows {
-			t.Add(append([]string{c.GetName()}, row...)...)
+			t.AddRow(append(cli.Text(c.GetName()), row...))
 		}
 		for _, a := range c.GetStatus().GetAlarmDetails() {
 			cli.Notef(s.Err, "%s: alarm %s: %s", c.GetName(), a.GetAlarm(), a.GetText())

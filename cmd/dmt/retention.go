@@ -177,14 +177,8 @@ func isShorterRetention(prev, next string) bool {
 func (a *retentionArgs) show(s cli.Streams, tiers []client.KeptTier) error {
 	t := cli.Table{Header: []string{"tier", "nodes", "fleet", "nodes_from", "fleet_from"}}
 	var messages []proto.Message
-	from := func(at time.Time) string {
-		if at.IsZero() {
-			return "-"
-		}
-		return a.Time(at.Unix())
-	}
 	for _, k := range tiers {
-		t.Add(k.Width, cmp.Or(k.KeepNode, "forever"), cmp.Or(k.KeepFleet, "forever"), from(k.NodeFrom), from(k.FleetFrom))
+		t.AddRow(cli.Text(k.Width, cmp.Or(k.KeepNode, "forever"), cmp.Or(k.KeepFleet, "forever")).Numbers(a.End(k.NodeFrom), a.End(k.FleetFrom)))
 		messages = append(messages, keptTierToProto(k))
 	}
 	return a.WriteList(s.Out, t, "tiers", messages)

@@ -127,10 +127,9 @@ func sendersCSVTable(o *cli.Output, res *dmtv1.SendersResponse) cli.Table {
 		if r.LagMs != nil {
 			lag = fmt.Sprint(r.GetLagMs())
 		}
-		t.Add(r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect(), fmt.Sprint(r.GetContinuing()),
-			fmt.Sprint(r.GetPoints()), fmt.Sprint(r.GetValues()), fmt.Sprint(r.GetRequests()),
-			o.Time(r.GetLast().GetSeconds()), lag, r.GetMetric(), r.GetNode(), r.GetRemedy(),
-			strings.Join(lists.Map(r.GetNodes(), (*dmtv1.NodeOutcome).GetNode), ","))
+		t.AddRow(cli.Text(r.GetName(), r.GetOutcome(), r.GetReason(), r.GetEffect(), fmt.Sprint(r.GetContinuing())).
+			Numbers(fmt.Sprint(r.GetPoints()), fmt.Sprint(r.GetValues()), fmt.Sprint(r.GetRequests()), o.Time(r.GetLast().GetSeconds()), lag).
+			Text(r.GetMetric(), r.GetNode(), r.GetRemedy(), strings.Join(lists.Map(r.GetNodes(), (*dmtv1.NodeOutcome).GetNode), ",")))
 	}
 	return t
 }

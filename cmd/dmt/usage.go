@@ -150,9 +150,9 @@ func usageCSVTable(res *dmtv1.UsageResponse) cli.Table {
 		if n.DailyGrowthBytes != nil {
 			growth = fmt.Sprint(n.GetDailyGrowthBytes())
 		}
-		t.Add(n.GetName(), fmt.Sprint(n.GetBytes()), growth, fmt.Sprint(n.GetLiveLabelSets()), fmt.Sprint(n.GetPastLabelSets()),
-			fmt.Sprint(n.GetLiveSeries()), fmt.Sprint(n.GetStreams()), n.GetTopLabel(), fmt.Sprint(n.GetTopLabelValues()),
-			fmt.Sprint(n.GetOwnNodes()))
+		row := cli.Text(n.GetName()).Numbers(fmt.Sprint(n.GetBytes()), growth)
+		row = row.Numbers(fmt.Sprint(n.GetLiveLabelSets()), fmt.Sprint(n.GetPastLabelSets()), fmt.Sprint(n.GetLiveSeries()), fmt.Sprint(n.GetStreams()))
+		t.AddRow(row.Text(n.GetTopLabel()).Numbers(fmt.Sprint(n.GetTopLabelValues()), fmt.Sprint(n.GetOwnNodes())))
 	}
 	return t
 }

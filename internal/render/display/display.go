@@ -43,6 +43,22 @@ func Value(e sketch.Estimate) string {
 	return e.Value.Within(lower, upper)
 }
 
+// Rounded is the value of an estimate as people see it.
+type Rounded struct {
+	Text    string
+	Number  sketch.Number // the number that Text shows, unless IsRange is set
+	IsRange bool          // Text describes an unbounded interval in words
+}
+
+// Round returns the text of Value with its number, for a bound or a ratio that must agree with that text.
+func Round(e sketch.Estimate) Rounded {
+	r := Rounded{Text: Value(e), IsRange: e.OpenBelow || e.OpenAbove}
+	if !r.IsRange {
+		r.Number, _ = sketch.ParseNumber(r.Text) // cannot fail; rounding to decimal digits goes through text
+	}
+	return r
+}
+
 // Lower formats the lower bound of e, rounded down, or "-inf".
 func Lower(e sketch.Estimate) string {
 	if e.OpenBelow {

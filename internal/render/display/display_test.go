@@ -100,3 +100,22 @@ func TestWidths_NeedAnImpreciseEstimate(t *testing.T) {
 		t.Errorf("narrow bins and medians give the note %q, want none", w.Line())
 	}
 }
+
+func TestRound_GivesTheNumberThatItShows(t *testing.T) {
+	number := func(text string) sketch.Number {
+		n, err := sketch.ParseNumber(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return n
+	}
+
+	e := sketch.Estimate{Value: number("0.31862"), Lower: number("0.3175"), Upper: number("0.3195")}
+	if got, want := Round(e), (Rounded{Text: "0.319", Number: number("0.319")}); got != want {
+		t.Errorf("Round(%v) = %v, want %v", e, got, want)
+	}
+	e.OpenAbove = true
+	if got, want := Round(e), (Rounded{Text: "at least 0.3175", IsRange: true}); got != want {
+		t.Errorf("Round(%v) = %v, want %v", e, got, want)
+	}
+}

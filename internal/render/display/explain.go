@@ -83,14 +83,13 @@ func percent(p window.Portion) string {
 // printedValues returns the quantiles of c as Value rounds them. One that is printed as a range is NaN, so it fails
 // every comparison.
 func printedValues(c window.Comparison) (from, to float64) {
-	parse := func(p window.Portion) float64 {
-		v, err := strconv.ParseFloat(Value(p.Quantile), 64)
-		if err != nil {
-			return math.NaN()
+	printed := func(p window.Portion) float64 {
+		if r := Round(p.Quantile); !r.IsRange {
+			return r.Number.Float64()
 		}
-		return v
+		return math.NaN()
 	}
-	return parse(c.Base), parse(c.Current)
+	return printed(c.Base), printed(c.Current)
 }
 
 func printedRatio(c window.Comparison) float64 {

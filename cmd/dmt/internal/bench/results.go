@@ -46,8 +46,8 @@ func (r *resultPrinter) addResult(result benchResult) {
 		_, werr := fmt.Fprintf(r.streams.Out, resultRowFormat, result.Scenario, result.Figure, formatResultValue(result.Value), result.Unit, cli.Cell(result.Note))
 		err = errors.Join(err, werr)
 	case "csv":
-		t := cli.Table{Rows: [][]string{{result.Scenario, result.Figure, strconv.FormatFloat(result.Value, 'g', -1, 64), result.Unit, result.Note}}}
-		t.Header = []string{"scenario", "figure", "value", "unit", "note"}
+		t := cli.Table{Header: []string{"scenario", "figure", "value", "unit", "note"}}
+		t.AddRow(cli.Text(result.Scenario, result.Figure).Numbers(strconv.FormatFloat(result.Value, 'g', -1, 64)).Text(result.Unit, result.Note))
 		if first {
 			err = t.WriteCSV(r.streams.Out)
 		} else {

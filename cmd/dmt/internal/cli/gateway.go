@@ -53,9 +53,9 @@ func (o *Output) markPartial(t Table) Table {
 	if o.Format != "csv" || len(o.MissingClusters) == 0 || len(t.Header) == 0 {
 		return t
 	}
-	marked := Table{Header: append(slices.Clip(t.Header), "missing_clusters"), LabelColumns: t.LabelColumns}
+	marked := Table{Header: append(slices.Clip(t.Header), "missing_clusters")}
 	for _, row := range t.Rows {
-		marked.Add(slices.Concat(row, make([]string, len(t.Header)-len(row)), []string{strings.Join(o.MissingClusters, " ")})...)
+		marked.AddRow(slices.Concat(row, make(Row, len(t.Header)-len(row)), Text(strings.Join(o.MissingClusters, " "))))
 	}
 	return marked
 }

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"text/tabwriter"
@@ -19,9 +17,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Output holds the output flags and formats results accordingly.
@@ -33,7 +29,7 @@ type Output struct {
 	// Spreadsheet asks for a CSV for people; see SpreadsheetFlag. Format is then csv.
 	Spreadsheet bool
 
-	// OffersValue makes Flags accept the format "value". All tables must then have the columns q, value and upper.
+	// OffersValue makes Flags accept the format "value". It prints the first cell of each row.
 	OffersValue     bool
 	hasUnknownValue bool
 
@@ -77,14 +73,16 @@ func (o *Output) Time(unix int64) string {
 // Table is a result in rows and columns, for text or CSV output.
 type Table struct {
 	Header []string // column names in snake_case, as in JSON
-	Rows   [][]string
+	Rows   []Row
 
-	Caption      []string // lines above the header in text output
-	LabelColumns int      // number of leading columns that hold the values of labels
+	Caption []string // lines above the header in text output
 }
 
-// Add adds a row.
-func (t *Table) Add(cells ...string) { t.Rows = append(t.Rows, cells) }
+// Add adds a row of text cells. That also suits numbers that never have a sign.
+func (t *Table) Add(cells ...string) { t.AddRow(Text(cells...)) }
+
+// AddRow adds a row.
+func (t *Table) AddRow(r Row) { t.Rows = append(t.Rows, r) }
 
 // Write writes a result in the selected format: the message m for JSON, and the table t for text
 // and CSV.
@@ -129,23 +127,12 @@ func (o *Output) WriteList(w io.Writer, t Table, jsonKey string, list []proto.Me
 	return err
 }
 
-// writeValues writes only the cells of the column "value", one a line. A shell would misread an exponent.
-// Without its bounds, a quantile that may be arbitrarily larger would mislead, so it is written as NaN.
+// writeValues writes the first cell of each row, one a line.
 func (o *Output) writeValues(w io.Writer, t Table) error {
-	cellOf := func(row []string, column string) string { return row[slices.Index(t.Header, column)] }
 	var b bytes.Buffer
 	for _, row := range t.Rows {
-		cell := cellOf(row, "value")
-
-		// A mean has open bounds too, but the senders' sums give its value.
-		_, notQuantile := strconv.ParseFloat(cellOf(row, "q"), 64)
-		if notQuantile == nil && cellOf(row, "upper") == sketch.Inf(1).String() {
-			cell, o.hasUnknownValue = "NaN", true
-		}
-		if f, err := strconv.ParseFloat(cell, 64); err == nil && strings.Contains(cell, "e") { // integers may exceed a float
-			cell = strconv.FormatFloat(f, 'f', -1, 64)
-		}
-		b.WriteString(cell + "\n")
+		o.hasUnknownValue = o.hasUnknownValue || row[0].Kind == UnknownCell
+		b.WriteString(row[0].Text + "\n")
 	}
 	_, err := b.WriteTo(w)
 	return err
@@ -170,32 +157,19 @@ func (t *Table) WriteCSV(w io.Writer) error {
 	return t.WriteRows(w)
 }
 
-// textColumns names the columns and fields whose cells are text, even if they look like a number.
-var textColumns = []string{
-	"name", "names", "node", "nodes", "top_node", "metric", "metrics", "labels", "by", "reason", "id", "member", "remedy", "file", "field",
-}
-
-// signedNumber matches a signed number, duration or percentage, and the dash of an absent value.
-var signedNumber = lazy.Regexp(`^[-+]([Ii]nf|([0-9.]+(e[-+]?[0-9]+|[hms]|[mµn]s| ?%)?)*)$`)
-
-// WriteRows writes the rows as CSV, without the header. A cell that starts like a spreadsheet formula
-// is prefixed with an apostrophe, unless it is a number. "dmt load" removes that apostrophe again.
+// WriteRows writes the rows as CSV, without the header. A text cell that starts like a spreadsheet formula
+// is prefixed with an apostrophe. "dmt load" removes that apostrophe again.
 func (t *Table) WriteRows(w io.Writer) error {
+	escape := func(cell TableCell) string {
+		if cell.Kind == TextCell {
+			return datafile.EscapeFormula(cell.Text)
+		}
+		return cell.Text
+	}
+
 	c := csv.NewWriter(w)
 	for _, row := range t.Rows {
-		row = slices.Clone(row)
-		for i, cell := range row {
-			column := t.Header[i]
-			if i == 1 && t.Header[0] == "field" {
-				column = row[0]
-			}
-			escaped := datafile.EscapeFormula(cell)
-			isText := i < t.LabelColumns || slices.Contains(textColumns, column)
-			if escaped != cell && (isText || !signedNumber().MatchString(cell)) {
-				row[i] = escaped
-			}
-		}
-		if err := c.Write(row); err != nil {
+		if err := c.Write(lists.Map(row, escape)); err != nil {
 			return err
 		}
 	}
@@ -224,14 +198,9 @@ func (t *Table) writeAligned(w io.Writer, widths *columnWidths) error {
 
 // textCells returns the upper-case header and the escaped rows for text output.
 func (t *Table) textCells() [][]string {
-	lines := make([][]string, 0, 1+len(t.Rows))
-	line := func(cells []string, f func(string) string) {
-		out := lists.Map(cells, f)
-		lines = append(lines, out)
-	}
-	line(t.Header, func(s string) string { return strings.ToUpper(strings.ReplaceAll(s, "_", " ")) })
+	lines := [][]string{lists.Map(t.Header, func(s string) string { return strings.ToUpper(strings.ReplaceAll(s, "_", " ")) })}
 	for _, r := range t.Rows {
-		line(r, Cell)
+		lines = append(lines, lists.Map(r, func(c TableCell) string { return Cell(c.Text) }))
 	}
 	return lines
 }
@@ -273,7 +242,7 @@ func (t *Table) WriteFields(s Streams) error {
 	w := tabwriter.NewWriter(s.Out, 0, 0, 2, ' ', 0)
 	for _, r := range t.Rows {
 		// Flush returns any write error.
-		_, _ = fmt.Fprintf(w, "%s\t%s\n", Cell(r[0]), Cell(r[1]))
+		_, _ = fmt.Fprintf(w, "%s\t%s\n", Cell(r[0].Text), Cell(r[1].Text))
 	}
 	return w.Flush()
 }

@@ -141,19 +141,16 @@ func (c *diffResult) singleTable(o *cli.Output) cli.Table {
 
 	addSide := func(name string, s diffSide, e sketch.Estimate) {
 		r := s.result.Results[0]
-		row := []string{
-			name, string(s.result.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.formatNodePatterns(),
-			o.NodeCount(r.Nodes, r.NodesUpperBound), strconv.FormatUint(r.Count, 10), strconv.FormatFloat(d.q, 'g', -1, 64),
-		}
-		row = append(row, o.Estimate(e)...)
-		t.Add(append(row, querycmd.Bound(o, window.QuantileEstimate{Q: d.q, Estimate: e}))...)
+		row := cli.Text(name, string(s.result.Metric), o.Time(r.Span.From), o.Time(r.Span.To), s.formatNodePatterns())
+		row = row.Numbers(o.NodeCount(r.Nodes, r.NodesUpperBound), strconv.FormatUint(r.Count, 10), strconv.FormatFloat(d.q, 'g', -1, 64))
+		t.AddRow(row.Numbers(o.Estimate(e)...).Numbers(querycmd.Bound(o, window.QuantileEstimate{Q: d.q, Estimate: e})))
 	}
 	addSide("current", c.current, d.current)
 	addSide("base", c.base, d.base)
 
 	addChange := func(name string, i *valueWithInterval) {
 		if i != nil {
-			t.Add(name, "", "", "", "", "", "", "", i.valueText(o), i.lower.text(o, -1), i.upper.text(o, 1), i.boundText(o))
+			t.AddRow(cli.Text(name, "", "", "", "", "", "", "").Numbers(i.valueText(o), i.lower.text(o, -1), i.upper.text(o, 1), i.boundText(o)))
 		}
 	}
 	addChange("difference", d.difference)

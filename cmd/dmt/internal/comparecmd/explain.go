@@ -149,15 +149,15 @@ func explanationTable(o *cli.Output, e window.Explanation) cli.Table {
 		"cause", "series", "verdict", "base_share", "share", "base_value", "base_lower", "base_upper", "value", "lower", "upper",
 	}}
 	add := func(cause, series, verdict string, c window.Comparison) {
-		row := []string{cause, series, verdict, o.Share(c.Base.Share), o.Share(c.Current.Share)}
+		row := cli.Text(cause, series, verdict).Numbers(o.Share(c.Base.Share), o.Share(c.Current.Share))
 		for _, p := range []window.Portion{c.Base, c.Current} {
 			if p.Count > 0 {
-				row = append(row, o.Estimate(p.Quantile)...)
+				row = row.Numbers(o.Estimate(p.Quantile)...)
 			} else {
-				row = append(row, "", "", "")
+				row = row.Numbers("", "", "")
 			}
 		}
-		t.Add(row...)
+		t.AddRow(row)
 	}
 	add("", "all", string(e.Verdict), e.All)
 	for i, c := range e.Causes {

@@ -221,29 +221,29 @@ func (a *inspectArgs) writeSketch(w *cli.PartWriter, r storage.Row, showMetric b
 	}
 	t := cli.Table{Header: []string{"width", "from", "node", "nodes", "count", "min", "max", "scale", "bytes"}}
 	least, greatest := a.Extremes(sk.Min(), sk.Max(), window.ExtremesOf(&sk))
-	head := []string{
-		r.Bucket.Width.String(), a.Time(r.Bucket.Start), node, strconv.Itoa(max(1, len(r.Nodes))), strconv.FormatUint(sk.Count(), 10),
-		least, greatest, describeScales(&sk), strconv.Itoa(len(r.Sketch)),
-	}
+	head := cli.Text(r.Bucket.Width.String(), a.Time(r.Bucket.Start), node).
+		Numbers(strconv.Itoa(max(1, len(r.Nodes))), strconv.FormatUint(sk.Count(), 10), least, greatest)
+	head = append(head, describeScales(&sk))
+	head = head.Numbers(strconv.Itoa(len(r.Sketch)))
 	if showMetric {
-		t.Header, head = append(t.Header, "metric"), append(head, string(r.Metric))
+		t.Header, head = append(t.Header, "metric"), head.Text(string(r.Metric))
 	}
 	if !a.showBins {
-		t.Add(head...)
+		t.AddRow(head)
 		return w.Rows(t)
 	}
 	t.Header = append(t.Header, "bin_lower", "bin_upper", "bin_count")
 	for bin := range sk.Bins() {
-		t.Add(append(head[:len(head):len(head)], a.Edge(bin.Lower, -1, bin.OpenBelow), a.Edge(bin.Upper, 1, bin.OpenAbove), strconv.FormatUint(bin.Count, 10))...)
+		t.AddRow(head.Numbers(a.Edge(bin.Lower, -1, bin.OpenBelow), a.Edge(bin.Upper, 1, bin.OpenAbove), strconv.FormatUint(bin.Count, 10)))
 	}
 	return w.Rows(t)
 }
 
 // describeScales formats the scale of a sketch. For a layered sketch it lists the scale of each
 // layer, as in "5+3+explicit".
-func describeScales(s *sketch.Sketch) string {
+func describeScales(s *sketch.Sketch) cli.TableCell {
 	if !s.Layered() {
-		return strconv.Itoa(s.Scale())
+		return cli.TableCell{Text: strconv.Itoa(s.Scale()), Kind: cli.NumberCell}
 	}
 	var names []string
 	for _, r := range s.Resolutions() {
@@ -253,5 +253,8 @@ func describeScales(s *sketch.Sketch) string {
 			names = append(names, strconv.Itoa(r.Scale))
 		}
 	}
-	return strings.Join(names, "+")
+	if len(names) == 1 {
+		return cli.TableCell{Text: names[0], Kind: cli.NumberCell}
+	}
+	return cli.TableCell{Text: strings.Join(names, "+")} // a spreadsheet would compute -2+3
 }

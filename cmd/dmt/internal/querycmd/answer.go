@@ -14,7 +14,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // PrintNotes prints the notes and warnings for a result: calendar, missing nodes, quarantines, unmatched
@@ -47,6 +46,10 @@ func NoData(answer window.Answer, queryErr error) error {
 
 // Table returns a table with one row for each quantile, count and statistic of each result.
 func Table(o *cli.Output, answer window.Answer) cli.Table {
+	if o.Format == "value" {
+		return valueTable(answer)
+	}
+
 	t := cli.Table{Header: []string{"from", "to", "node", "nodes", "count", "min", "max", "q", "value", "lower", "upper", "bound"}}
 	if len(answer.Results) > 0 {
 		names, _ := weekColumns(answer.Results[0].WeekPart)
@@ -61,22 +64,48 @@ func Table(o *cli.Output, answer window.Answer) cli.Table {
 	}
 	for _, r := range answer.Results {
 		least, greatest := o.Extremes(r.Min, r.Max, r.Extremes)
-		nodes := o.NodeCount(r.Nodes, r.NodesUpperBound)
-		head := []string{o.Time(r.Span.From), o.Time(r.Span.To), r.Node, nodes, strconv.FormatUint(r.Count, 10), least, greatest}
 		_, week := weekColumns(r.WeekPart)
-		head = slices.Insert(head, 2, week...)
+		head := cli.Text(o.Time(r.Span.From), o.Time(r.Span.To))
 		if grouped {
-			head = slices.Insert(head, 2, display.Labels(r.Labels))
+			head = head.Text(display.Labels(r.Labels))
 		}
+		head = head.Text(week...).Text(r.Node).Numbers(o.NodeCount(r.Nodes, r.NodesUpperBound), strconv.FormatUint(r.Count, 10), least, greatest)
+
 		for i, e := range r.Estimates {
-			line := append(slices.Clone(head), strconv.FormatFloat(e.Q, 'g', -1, 64))
-			line = append(append(line, o.Estimate(e.Estimate)...), Bound(o, e))
+			line := head.Numbers(strconv.FormatFloat(e.Q, 'g', -1, 64)).Numbers(o.Estimate(e.Estimate)...).Numbers(Bound(o, e))
 			if r.Votes != nil {
 				line = append(line, formatVoteColumns(o, r.Votes, i)...)
 			}
-			t.Add(line...)
+			t.AddRow(line)
 		}
 		addCountAndStatRows(&t, o, r, head)
+	}
+	return t
+}
+
+// valueTable returns the rows of Table with only their values.
+func valueTable(answer window.Answer) (t cli.Table) {
+	add := func(text string, value float64) {
+		if strings.Contains(text, "e") { // a shell would misread an exponent; integers have none, and may exceed a float
+			text = strconv.FormatFloat(value, 'f', -1, 64)
+		}
+		t.AddRow(cli.Row{}.Numbers(text))
+	}
+
+	for _, r := range answer.Results {
+		for _, e := range r.Estimates {
+			if e.OpenAbove { // without its bounds, a quantile that may be arbitrarily larger would mislead
+				t.AddRow(cli.Row{{Text: "NaN", Kind: cli.UnknownCell}})
+			} else {
+				add(e.Value.String(), e.Value.Float64())
+			}
+		}
+		for _, c := range r.Counts {
+			add(strconv.FormatUint(c.Value, 10), float64(c.Value))
+		}
+		for _, s := range r.Stats { // a mean has open bounds too, but the senders' sums give its value
+			add(s.Value.String(), s.Value.Float64())
+		}
 	}
 	return t
 }
@@ -102,8 +131,8 @@ func Bound(o *cli.Output, e window.QuantileEstimate) string {
 		return OpenBound
 	}
 	bound := e.MaxRelativeError
-	if shown, err := sketch.ParseNumber(o.Estimate(e.Estimate)[0]); err == nil && o.Format == "table" {
-		bound = e.ErrorOf(shown)
+	if o.Format == "table" {
+		bound = e.ErrorOf(display.Round(e.Estimate).Number)
 	}
 	return cli.RelativeError(o, bound, e.Exact)
 }

@@ -21,7 +21,8 @@ type Rows struct {
 	Output *cli.Output
 	Table  cli.Table
 
-	row []string
+	row          cli.Row
+	labelColumns int // number of leading columns that hold the values of labels
 }
 
 // maxPercentBound is the largest relative error that is written as a percentage. Beyond it, an interval is too
@@ -30,12 +31,14 @@ const maxPercentBound = 0.025
 
 func (r *Rows) isText() bool { return r.Output.Format == "table" }
 
-// Add adds a cell to the current row.
-func (r *Rows) Add(name, cell string) {
+// Add adds a text cell to the current row.
+func (r *Rows) Add(name, text string) { r.add(name, text, cli.TextCell) }
+
+func (r *Rows) add(name, text string, kind cli.CellKind) {
 	if len(r.Table.Rows) == 0 {
 		r.Table.Header = append(r.Table.Header, name)
 	}
-	r.row = append(r.row, cell)
+	r.row = append(r.row, cli.TableCell{Text: text, Kind: kind})
 }
 
 // End ends the current row.
@@ -43,15 +46,15 @@ func (r *Rows) End() {
 	if len(r.Table.Rows) == 0 {
 		// A label may have the name of another column, such as "unit".
 		header := r.Table.Header
-		for i := range r.Table.LabelColumns {
+		for i := range r.labelColumns {
 			for slices.Contains(header[:i], header[i]) || slices.Contains(header[i+1:], header[i]) {
 				header[i] = "label_" + header[i]
 			}
 		}
 	}
 
-	r.Table.Add(r.row...)
-	r.row = make([]string, 0, len(r.Table.Header))
+	r.Table.AddRow(r.row)
+	r.row = make(cli.Row, 0, len(r.Table.Header))
 }
 
 // AddLabels begins a row with the labels of a group. People get a column for each.
@@ -61,7 +64,7 @@ func (r *Rows) AddLabels(groupBy []string, labels []window.Label) {
 		return
 	}
 
-	r.Table.LabelColumns = len(groupBy)
+	r.labelColumns = len(groupBy)
 	for _, name := range groupBy {
 		value := ""
 		if i := slices.IndexFunc(labels, func(l window.Label) bool { return l.Name == name }); i >= 0 {
@@ -113,14 +116,14 @@ func (r *Rows) AddValue(name, text string, unit plot.Unit) {
 	if r.isText() {
 		text = unit.Format(text)
 	}
-	r.Add(name, text)
+	r.add(name, text, cli.NumberCell)
 }
 
 // AddBounded adds the three cells that a CSV has for a value and its bounds.
 func (r *Rows) AddBounded(name, value, lower, upper string) {
-	r.Add(name, value)
-	r.Add(name+"_lower", lower)
-	r.Add(name+"_upper", upper)
+	r.add(name, value, cli.NumberCell)
+	r.add(name+"_lower", lower, cli.NumberCell)
+	r.add(name+"_upper", upper, cli.NumberCell)
 }
 
 // AddEstimate adds an estimate with its certified interval. An Empty one has no numbers.
@@ -138,8 +141,8 @@ func (r *Rows) AddEstimate(name string, e sketch.Estimate, unit plot.Unit) {
 	}
 }
 
-// addRounded adds a formatted value, and the interval of e.
-func (r *Rows) addRounded(name, value string, e sketch.Estimate, unit plot.Unit) {
+// addRounded adds a rounded value, and the interval of e.
+func (r *Rows) addRounded(name string, value display.Rounded, e sketch.Estimate, unit plot.Unit) {
 	if r.isText() {
 		r.Add(name, withBound(value, e, unit))
 		return
@@ -157,31 +160,31 @@ func (r *Rows) addRounded(name, value string, e sketch.Estimate, unit plot.Unit)
 	if !e.OpenAbove {
 		upper = display.Upper(e)
 	}
-	r.AddBounded(name, value, lower, upper)
+	r.AddBounded(name, value.Text, lower, upper)
 }
 
-// shortValue is like display.Value, but also rounds an integer within its interval, to at least three digits. With
+// shortValue is like display.Round, but also rounds an integer within its interval, to at least three digits. With
 // a unit, 12,345,678 ns would otherwise read "12.345678 ms".
-func shortValue(e sketch.Estimate) string {
+func shortValue(e sketch.Estimate) display.Rounded {
 	if _, isInteger := e.Value.Int64(); isInteger && !e.OpenBelow && !e.OpenAbove {
 		for digits := 3; digits <= 7; digits++ {
 			short, err := sketch.ParseNumber(strconv.FormatFloat(e.Value.Float64(), 'e', digits-1, 64))
 			if err == nil && short.Cmp(e.Lower) >= 0 && short.Cmp(e.Upper) <= 0 {
-				return short.String()
+				return display.Rounded{Text: short.String(), Number: short}
 			}
 		}
 	}
-	return display.Value(e)
+	return display.Round(e)
 }
 
 // withBound returns a formatted value with the interval of e: "14 ms" if it is exact, "319 ms ±0.4 %",
 // "1.4 s (1 s to 2.5 s)" or "above 10 s". The percentage refers to the value as it is printed.
-func withBound(value string, e sketch.Estimate, unit plot.Unit) string {
-	shown, err := strconv.ParseFloat(value, 64)
-	if e.Exact || err != nil { // words describe the whole interval
-		return unit.Format(value)
+func withBound(value display.Rounded, e sketch.Estimate, unit plot.Unit) string {
+	if e.Exact || value.IsRange {
+		return unit.Format(value.Text)
 	}
 
+	shown := value.Number.Float64()
 	bound := max(shown-e.Lower.Float64(), e.Upper.Float64()-shown) / math.Abs(shown)
 	if bound <= maxPercentBound && !e.OpenBelow && !e.OpenAbove {
 		stepsPerPercent := 10.0
@@ -191,9 +194,9 @@ func withBound(value string, e sketch.Estimate, unit plot.Unit) string {
 
 		// The ends of an interval of large integers may be equal as floats.
 		percent := max(1, math.Ceil(100*bound*stepsPerPercent)) / stepsPerPercent
-		return unit.Format(value) + " ±" + strconv.FormatFloat(percent, 'f', -1, 64) + " %"
+		return unit.Format(value.Text) + " ±" + strconv.FormatFloat(percent, 'f', -1, 64) + " %"
 	}
-	return unit.Format(value + " (" + display.Range(e) + ")")
+	return unit.Format(value.Text + " (" + display.Range(e) + ")")
 }
 
 // EstimateOf returns a value and its bounds as an estimate, for display. Infinite bounds are open ends.

@@ -10,6 +10,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -18,7 +19,7 @@ func cellsOf(o *cli.Output, e sketch.Estimate, unit plot.Unit) []string {
 	rows := Rows{Output: o}
 	rows.AddEstimate("x", e, unit)
 	rows.End()
-	return rows.Table.Rows[0]
+	return lists.Map(rows.Table.Rows[0], func(c cli.TableCell) string { return c.Text })
 }
 
 func TestRows_ShowAnEstimateWithItsBound(t *testing.T) {

@@ -2,7 +2,6 @@ package querycmd
 
 import (
 	"math/big"
-	"slices"
 	"strconv"
 
 	"github.com/spf13/cobra"
@@ -27,8 +26,8 @@ func ShapeFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 
 // addCountAndStatRows adds a row for each requested count and statistic of r. Every row starts with
 // the cells in head.
-func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head []string) {
-	line := func(cells ...string) { t.Add(append(slices.Clone(head), cells...)...) }
+func addCountAndStatRows(t *cli.Table, o *cli.Output, r window.Result, head cli.Row) {
+	line := func(name string, numbers ...string) { t.AddRow(head.Text(name).Numbers(numbers...)) }
 	for _, c := range r.Counts {
 		line(RangeName(c.Range), strconv.FormatUint(c.Value, 10), strconv.FormatUint(c.Lower, 10), strconv.FormatUint(c.Upper, 10), formatShare(o, c.Ranks, r.Count))
 	}

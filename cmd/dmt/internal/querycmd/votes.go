@@ -18,10 +18,10 @@ func VoteFlags(cmd *cobra.Command, r *dmtv1.QueryRequest) {
 var voteColumns = []string{"pooled", "top_node", "value_share", "vote_share"}
 
 // formatVoteColumns returns the cells of voteColumns for the i-th quantile of a result.
-func formatVoteColumns(o *cli.Output, v *window.Votes, i int) []string {
+func formatVoteColumns(o *cli.Output, v *window.Votes, i int) cli.Row {
 	pooled := ""
 	if i < len(v.Pooled) {
 		pooled = o.Estimate(v.Pooled[i].Estimate)[0]
 	}
-	return []string{pooled, v.Node, o.Share(v.ValueShare), o.Share(v.VoteShare)}
+	return cli.Row{}.Numbers(pooled).Text(v.Node).Numbers(o.Share(v.ValueShare), o.Share(v.VoteShare))
 }

@@ -72,7 +72,7 @@ func (r *Rows) addFigures(result window.Result, unit plot.Unit) {
 		e := EstimateOf(s.Value, s.Lower, s.Upper)
 		value := shortValue(e)
 		if e.OpenBelow || e.OpenAbove { // the senders' sums still give a value
-			value = rounded.Real(s.Value, 0)
+			value = display.Rounded{Text: rounded.Real(s.Value, 0), Number: e.Value}
 		}
 		r.addRounded(s.Stat.String(), value, e, unit)
 	}

@@ -205,6 +205,6 @@ func printAffectedCounts(s cli.Streams, o *cli.Output, verb, metric string, done
 	}
 
 	t := cli.Table{Header: []string{"metric", "from", "to", "nodes", "rows", "values"}}
-	t.Add(append([]string{metric, o.End(api.TimeOrZero(done.GetFrom())), o.End(api.TimeOrZero(done.GetTo()))}, counts...)...)
+	t.AddRow(cli.Text(metric).Numbers(o.End(api.TimeOrZero(done.GetFrom())), o.End(api.TimeOrZero(done.GetTo()))).Numbers(counts...))
 	return o.Write(s.Out, t, done)
 }

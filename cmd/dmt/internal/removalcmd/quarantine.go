@@ -156,9 +156,10 @@ func listQuarantines(ctx context.Context, s cli.Streams, a *quarantineArgs) erro
 			if q.GetEnded() != nil && !a.includeEnded {
 				continue
 			}
-			row := []string{q.GetMetric(), cmp.Or(strings.Join(q.GetNodes(), " "), "*"), a.End(api.TimeOrZero(q.GetFrom())), a.End(api.TimeOrZero(q.GetTo())),
-				a.formatState(q), a.Time(q.GetSince().GetSeconds()), q.GetBy(), q.GetReason(), q.GetCluster()}
-			t.Add(row[:len(t.Header)]...)
+			row := cli.Text(q.GetMetric(), cmp.Or(strings.Join(q.GetNodes(), " "), "*")).
+				Numbers(a.End(api.TimeOrZero(q.GetFrom())), a.End(api.TimeOrZero(q.GetTo()))).
+				Text(a.formatState(q), a.Time(q.GetSince().GetSeconds()), q.GetBy(), q.GetReason(), q.GetCluster())
+			t.AddRow(row[:len(t.Header)])
 			messages = append(messages, q)
 		}
 		if len(messages) == 0 && a.Format == "table" {

@@ -143,23 +143,22 @@ func (a *sloArgs) table(r *sloReport) cli.Table {
 		if a.Format == "table" {
 			text = sloPercent(r.objective)
 		}
-		row := []string{
-			a.Time(result.Span.From), a.Time(result.Span.To), result.Node, a.NodeCount(result.Nodes, result.NodesUpperBound),
-			strconv.FormatUint(result.Count, 10), querycmd.RangeName(c.Range),
-			number(c.Value, result.Count, big.ToNearestEven),
-			number(c.Lower, result.Count, big.ToZero), number(c.Upper, result.Count, big.AwayFromZero),
-			text, r.budgets[i].verdict(),
-		}
+		row := cli.Text(a.Time(result.Span.From), a.Time(result.Span.To), result.Node).
+			Numbers(a.NodeCount(result.Nodes, result.NodesUpperBound), strconv.FormatUint(result.Count, 10)).
+			Text(querycmd.RangeName(c.Range)).
+			Numbers(number(c.Value, result.Count, big.ToNearestEven)).
+			Numbers(number(c.Lower, result.Count, big.ToZero), number(c.Upper, result.Count, big.AwayFromZero), text).
+			Text(r.budgets[i].verdict())
 		if isGrouped {
-			row = slices.Insert(row, labelsColumn, display.Labels(result.Labels))
+			row = slices.Insert(row, labelsColumn, cli.TableCell{Text: display.Labels(result.Labels)})
 		}
 		if a.hasBudgetColumns {
-			row = append(row, r.budgets[i].cells(a.Format)...)
+			row = row.Numbers(r.budgets[i].cells(a.Format)...)
 		}
 		if r.rule != nil {
-			row = append(row, r.budgets[i].failureCells(a.Format)...)
+			row = row.Numbers(r.budgets[i].failureCells(a.Format)...)
 		}
-		t.Add(row...)
+		t.AddRow(row)
 	}
 	return t
 }

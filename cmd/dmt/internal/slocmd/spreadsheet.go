@@ -61,18 +61,18 @@ type sloSheet struct {
 }
 
 func (s sloSheet) addGap(of sloTotal, span window.Span) {
-	row := append(s.leadingCells("gap", of, span), sloNoValues, "0")
-	s.table.Add(append(row, make([]string, len(s.table.Header)-len(row))...)...)
+	row := s.leadingCells("gap", of, span).Text(sloNoValues).Numbers("0")
+	s.table.AddRow(append(row, make(cli.Row, len(s.table.Header)-len(row))...))
 }
 
 func (s sloSheet) addVerdict(kind string, of sloTotal, span window.Span, count uint64, b errorBudget) {
 	r := s.report
-	row := append(s.leadingCells(kind, of, span),
-		b.verdict(), strconv.FormatUint(count, 10), querycmd.RangeName(r.query.Counts[0]), sloPercentNumber(r.objective),
+	row := s.leadingCells(kind, of, span).Text(b.verdict()).Numbers(strconv.FormatUint(count, 10)).Text(querycmd.RangeName(r.query.Counts[0]))
+	row = row.Numbers(sloPercentNumber(r.objective),
 		querycmd.Percent(count-b.used.Value, count, big.ToNearestEven),
 		querycmd.Percent(count-b.used.Upper, count, big.ToZero),
 		querycmd.Percent(count-b.used.Lower, count, big.AwayFromZero))
-	row = append(row, b.cells("csv")...)
+	row = row.Numbers(b.cells("csv")...)
 
 	coverage := make([]string, 3)
 	if r.coverage != nil {
@@ -80,22 +80,22 @@ func (s sloSheet) addVerdict(kind string, of sloTotal, span window.Span, count u
 		longest, _ := p.LongestGap()
 		coverage = []string{strconv.FormatInt(p.WithValues, 10), strconv.FormatInt(p.Selected(), 10), strconv.FormatInt(longest.Steps, 10)}
 	}
-	row = append(row, coverage...)
+	row = row.Numbers(coverage...)
 
 	if r.rule != nil {
-		row = append(row, b.failureCells("csv")...)
+		row = row.Numbers(b.failureCells("csv")...)
 	}
-	s.table.Add(row...)
+	s.table.AddRow(row)
 }
 
 // leadingCells returns the cells before the verdict.
-func (s sloSheet) leadingCells(kind string, of sloTotal, span window.Span) []string {
+func (s sloSheet) leadingCells(kind string, of sloTotal, span window.Span) cli.Row {
 	firstDay := time.Unix(span.From, 0).In(s.zoneOfDays(span.From)).Format(time.DateOnly)
 	lastDay := time.Unix(span.To-1, 0).In(s.zoneOfDays(span.To)).Format(time.DateOnly)
-	return []string{
+	return cli.Text(
 		kind, firstDay, lastDay, s.output.Clock(span.From), s.output.Clock(span.To),
 		cli.KeepAsText(display.Labels(of.labels)), cli.KeepAsText(of.node),
-	}
+	)
 }
 
 // zoneOfDays returns the zone in which to date an end of a row. A UTC day keeps its date, or a month of old

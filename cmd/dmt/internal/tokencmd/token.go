@@ -210,7 +210,8 @@ func runTokenList(ctx context.Context, s cli.Streams, a *tokenListArgs) error {
 		t := cli.Table{Header: []string{"name", "role", "metrics", "nodes", "created", "expires", "old_secret_expires"}}
 		var messages []proto.Message
 		for _, k := range list {
-			t.Add(k.Name, k.Role, formatPatterns(k.Metrics), formatPatterns(k.Nodes), a.End(k.Created), a.End(k.Expires), a.End(k.OldSecretExpires))
+			row := cli.Text(k.Name, k.Role, formatPatterns(k.Metrics), formatPatterns(k.Nodes))
+			t.AddRow(row.Numbers(a.End(k.Created), a.End(k.Expires), a.End(k.OldSecretExpires)))
 			messages = append(messages, &dmtv1.Token{
 				Name: k.Name, Role: k.Role, Metrics: k.Metrics, Nodes: k.Nodes,
 				Created: api.TimeToProtoOrNil(k.Created), Expires: api.TimeToProtoOrNil(k.Expires), OldSecretExpires: api.TimeToProtoOrNil(k.OldSecretExpires),
