@@ -61,7 +61,7 @@ func (c *Client) Verify(ctx context.Context) (id string, index uint64, err error
 // Verification returns the progress and result of the check with the given ID. The cluster keeps
 // only the most recent check.
 func (c *Client) Verification(ctx context.Context, id string) (*Verification, error) {
-	r, err := internalClient{c}.Verification(ctx, id)
+	r, err := callUnary(ctx, c, (*member).Verification, &dmtv1.VerificationRequest{Id: id})
 	if err != nil {
 		return nil, err
 	}
@@ -78,10 +78,6 @@ func (c *Client) Verification(ctx context.Context, id string) (*Verification, er
 		v.Members = append(v.Members, found)
 	}
 	return v, nil
-}
-
-func (c internalClient) Verification(ctx context.Context, id string) (*dmtv1.VerificationResponse, error) {
-	return callUnary(ctx, c.Client, (*member).Verification, &dmtv1.VerificationRequest{Id: id})
 }
 
 // Compaction is the result of Client.Compact.

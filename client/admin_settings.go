@@ -66,27 +66,19 @@ type Clock struct {
 
 // Clock returns the state of the cluster's clocks.
 func (c *Client) Clock(ctx context.Context) (*Clock, error) {
-	return clockFromProto(internalClient{c}.Clock(ctx))
+	return clockFromProto(callUnary(ctx, c, (*member).Clock, &dmtv1.ClockRequest{}))
 }
 
 // AcceptClock confirms a jump of the log clock, so that expiry resumes and deletes the data that is
 // now too old. It does nothing if there was no jump.
 func (c *Client) AcceptClock(ctx context.Context) (*Clock, error) {
-	return clockFromProto(internalClient{c}.AcceptClock(ctx))
+	return clockFromProto(callUnary(ctx, c, (*member).AcceptClock, &dmtv1.AcceptClockRequest{}))
 }
 
 // SetClock moves the log clock back to t when it is ahead of the members' clocks. The cluster
 // rejects the request if it could lose or duplicate values.
 func (c *Client) SetClock(ctx context.Context, t time.Time) (*Clock, error) {
 	return clockFromProto(internalClient{c}.SetClock(ctx, t))
-}
-
-func (c internalClient) Clock(ctx context.Context) (*dmtv1.ClockResponse, error) {
-	return callUnary(ctx, c.Client, (*member).Clock, &dmtv1.ClockRequest{})
-}
-
-func (c internalClient) AcceptClock(ctx context.Context) (*dmtv1.ClockResponse, error) {
-	return callUnary(ctx, c.Client, (*member).AcceptClock, &dmtv1.AcceptClockRequest{})
 }
 
 func (c internalClient) SetClock(ctx context.Context, t time.Time) (*dmtv1.ClockResponse, error) {

@@ -51,7 +51,7 @@ type SeriesClusters struct {
 // SharedSeries asks a gateway for the series that are live in several of its clusters. A member
 // returns an empty list. The result is never partial.
 func (c *Client) SharedSeries(ctx context.Context) (*SharedSeries, error) {
-	r, err := internalClient{c}.SharedSeries(ctx)
+	r, err := callUnary(ctx, c, (*member).SharedSeries, &dmtv1.SharedSeriesRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -60,10 +60,6 @@ func (c *Client) SharedSeries(ctx context.Context) (*SharedSeries, error) {
 		shared.Series = append(shared.Series, SeriesClusters{window.Metric(s.GetMetric()), s.GetNode(), s.GetClusters()})
 	}
 	return shared, nil
-}
-
-func (c internalClient) SharedSeries(ctx context.Context) (*dmtv1.SharedSeriesResponse, error) {
-	return callUnary(ctx, c.Client, (*member).SharedSeries, &dmtv1.SharedSeriesRequest{})
 }
 
 // allowPartial returns the value for the field partial of a request.

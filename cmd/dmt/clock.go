@@ -36,7 +36,7 @@ accept", or after a day in which most writes came from senders with the new time
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.run(cmd.Context(), s, func(ctx context.Context, c *client.Client) (*dmtv1.ClockResponse, error) {
-				return clienthook.Of(c).Clock(ctx)
+				return clienthook.Of(c).Call(ctx, clienthook.RPC.Clock, &dmtv1.ClockRequest{})
 			})
 		},
 	}

@@ -8,12 +8,28 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // Of returns the further methods of client, a *client.Client.
-var Of func(client any) Client
+var Of func(client any) Hook
+
+// Hook adds to a Client the generic method that an interface cannot have.
+type Hook struct{ Client }
+
+// RPC has the methods for Hook.Call, such as RPC.Clock.
+type RPC = dmtv1connect.TrackerClient
+
+// Call sends a request unchanged to an idempotent unary method, and returns the raw response.
+func (h Hook) Call[Q, R any](ctx context.Context, method func(RPC, context.Context, *Q) (*R, error), request *Q) (*R, error) {
+	res, err := h.Retry(ctx, func(ctx context.Context, member RPC) (any, error) { return method(member, ctx, request) })
+	if err != nil {
+		return nil, err
+	}
+	return res.(*R), nil
+}
 
 // CheckClock makes sure that the next values of recorder, a *client.Recorder, get the present time.
 // The client alone does not notice a freeze of the process while it records at a high rate.
@@ -30,23 +46,23 @@ var MarkLoad func(ctx context.Context, load any, ids ...[16]byte) error
 
 // Client is a client.Client as this module sees it. All requests have the retries and errors of the exported methods.
 type Client interface {
+	// Retry implements Hook.Call. It returns the response of the first attempt that succeeds.
+	Retry(ctx context.Context, attempt func(context.Context, RPC) (any, error)) (any, error)
+
 	Query(context.Context, window.Query, QueryOptions) (window.Answer, error)
 	LabelNames(ctx context.Context, name string, read window.Read) ([]string, error)
 
 	// AvailableNames is MetricNames without the names for whose delete or quarantine it would have to wait.
 	AvailableNames(context.Context) ([]string, error)
 
-	// These return the raw response, because commands print fields that the types of package client lack.
+	// These complete the request or choose the member, unlike Hook.Call. Commands print fields of the raw response
+	// that the types of package client lack.
 	Reach(context.Context) (*dmtv1.StatusResponse, error)
 	Status(context.Context) (*dmtv1.StatusResponse, error)
 	Metrics(context.Context, *dmtv1.MetricsRequest) (*dmtv1.MetricsResponse, error)
 	Senders(ctx context.Context, name, node string) (*dmtv1.SendersResponse, error)
 	Usage(ctx context.Context, pattern, sort string, limit uint32) (*dmtv1.UsageResponse, error)
 	Quarantines(context.Context, window.Read) (*dmtv1.QuarantinesResponse, error)
-	Verification(ctx context.Context, id string) (*dmtv1.VerificationResponse, error)
-	SharedSeries(context.Context) (*dmtv1.SharedSeriesResponse, error)
-	Clock(context.Context) (*dmtv1.ClockResponse, error)
-	AcceptClock(context.Context) (*dmtv1.ClockResponse, error)
 	SetClock(context.Context, time.Time) (*dmtv1.ClockResponse, error)
 
 	// Compact waits for a compaction of the member at the first address. The run 0 starts one. progress gets
@@ -61,10 +77,6 @@ type Client interface {
 	// ErrNoData, which users may compare with ==. Call it while no request runs.
 	IncludeHints()
 
-	CompareLoad(context.Context, *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error)
-	PlanImport(context.Context, *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error)
-	Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error)
-
 	// Settled returns the sequence numbers that the cluster has processed, for up to 4096 producers. The result
 	// reflects all batches acknowledged before the call, and each of its producer IDs has 16 bytes.
 	Settled(ctx context.Context, producers [][16]byte) (*dmtv1.SettledResponse, error)
@@ -74,9 +86,8 @@ type Client interface {
 	// or if the member is too busy.
 	FilterProducers(ctx context.Context, producers [][16]byte) ([][16]byte, error)
 
-	// These resubmit the writes that "dmt salvage" has found in the log of a stopped member.
+	// HandIn resubmits a batch that "dmt salvage" has found in the log of a stopped member.
 	HandIn(context.Context, *dmtv1.Batch) (*dmtv1.BatchResult, error)
-	HandInStreams(context.Context, *dmtv1.HandInStreamsRequest) (*dmtv1.HandInStreamsResponse, error)
 
 	// PlanRemoval returns the spans that r would affect and coarsen now, or its error.
 	PlanRemoval(ctx context.Context, r Removal) (*dmtv1.PlanRemovalResponse, error)

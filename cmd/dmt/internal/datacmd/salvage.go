@@ -156,7 +156,7 @@ func runSalvage(ctx context.Context, s cli.Streams, a *salvageArgs) (err error) 
 func (a *salvageArgs) fetchClock(ctx context.Context, c *client.Client) (*dmtv1.ClockResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, a.Timeout)
 	defer cancel()
-	return clienthook.Of(c).Clock(ctx)
+	return clienthook.Of(c).Call(ctx, clienthook.RPC.Clock, &dmtv1.ClockRequest{})
 }
 
 // resubmitMissing resubmits the batches that the cluster lacks.
@@ -217,7 +217,7 @@ func stateFile(dir string) string { return filepath.Join(dir, "group-0", "state.
 
 // salvageCluster adapts a client to the cluster interface that raftfsm.Salvage uses.
 type salvageCluster struct {
-	client  clienthook.Client
+	client  clienthook.Hook
 	timeout time.Duration // applies to each request
 	salvage *raftfsm.Salvage
 	clock   *dmtv1.ClockResponse
@@ -286,7 +286,7 @@ func (c salvageCluster) HandInMarked(ctx context.Context, list []storage.Marked)
 		})
 	}
 
-	res, err := c.client.HandInStreams(ctx, request)
+	res, err := c.client.Call(ctx, clienthook.RPC.HandInStreams, request)
 	if err != nil {
 		return raftfsm.MarkedAnswers{}, err
 	}

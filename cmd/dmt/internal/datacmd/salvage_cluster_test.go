@@ -26,7 +26,7 @@ func (c batchRefuser) HandIn(context.Context, *dmtv1.Batch) (*dmtv1.BatchResult,
 
 func TestSalvage_DoesNotBlameABatchForAnOldMember(t *testing.T) {
 	for reason, want := range map[string]bool{api.ReasonConflict: true, api.ReasonMemberTooOld: false} {
-		cluster := salvageCluster{client: batchRefuser{reason: reason}, timeout: time.Minute}
+		cluster := salvageCluster{client: clienthook.Hook{Client: batchRefuser{reason: reason}}, timeout: time.Minute}
 		_, err := cluster.HandIn(t.Context(), new(storage.Batch))
 		if got := errors.As(err, new(*raftfsm.BatchRefusedError)); err == nil || got != want {
 			t.Errorf("HandIn with %s = %v, a refused batch: %v, want %v", reason, err, got, want)

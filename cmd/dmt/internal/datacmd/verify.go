@@ -109,7 +109,7 @@ func verifyGateway(ctx context.Context, s cli.Streams, a *verifyArgs, c *client.
 	if err != nil {
 		return err
 	}
-	shared, err := clienthook.Of(c).SharedSeries(ctx)
+	shared, err := clienthook.Of(c).Call(ctx, clienthook.RPC.SharedSeries, &dmtv1.SharedSeriesRequest{})
 	if err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func awaitVerification(
 	var last *dmtv1.VerificationResponse
 	for {
 		pollCtx, cancel := context.WithTimeout(ctx, cli.RequestTimeout)
-		v, err := clienthook.Of(c).Verification(pollCtx, id)
+		v, err := clienthook.Of(c).Call(pollCtx, clienthook.RPC.Verification, &dmtv1.VerificationRequest{Id: id})
 		cancel()
 		if err != nil && last == nil {
 			return nil, err

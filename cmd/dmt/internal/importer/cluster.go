@@ -25,21 +25,21 @@ func NewCluster(c *client.Client, timeout time.Duration) Cluster {
 }
 
 type patientCluster struct {
-	calls   Cluster
+	calls   clienthook.Hook
 	timeout time.Duration
 }
 
 func (c patientCluster) PlanImport(ctx context.Context, r *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return c.calls.PlanImport(ctx, r)
+	return c.calls.Call(ctx, clienthook.RPC.PlanImport, r)
 }
 
 func (c patientCluster) Import(ctx context.Context, r *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	for {
-		res, err := c.calls.Import(ctx, r)
+		res, err := c.calls.Call(ctx, clienthook.RPC.Import, r)
 		if res.GetBusy() == "" {
 			return res, err
 		}

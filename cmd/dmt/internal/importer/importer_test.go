@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/server/upstream"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/remotewrite"
@@ -378,15 +379,15 @@ func TestRun_CountsOnceDespiteInterruptionsAndRivals(t *testing.T) {
 	})
 }
 
-type busyCluster struct{ Cluster }
+type busyCluster struct{ clienthook.Client }
 
-func (busyCluster) Import(context.Context, *dmtv1.ImportRequest) (*dmtv1.ImportResponse, error) {
+func (busyCluster) Retry(context.Context, func(context.Context, clienthook.RPC) (any, error)) (any, error) {
 	return &dmtv1.ImportResponse{Busy: "member a is slow"}, nil
 }
 
 func TestCluster_BusyIsNoSuccess(t *testing.T) {
 	testenv.InFakeTime(t, func(t *testing.T) {
-		_, err := patientCluster{busyCluster{}, minute}.Import(t.Context(), nil)
+		_, err := patientCluster{clienthook.Hook{Client: busyCluster{}}, minute}.Import(t.Context(), nil)
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "member a is slow") {
 			t.Errorf("Import = %v, want a timeout with its cause", err)
 		}

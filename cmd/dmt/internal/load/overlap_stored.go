@@ -168,5 +168,5 @@ func explainFailedComparison(err error) error {
 func (l *loader) callCompareLoad(ctx context.Context, req *dmtv1.CompareLoadRequest) (*dmtv1.CompareLoadResponse, error) {
 	ctx, cancel := l.args.WithTimeout(ctx)
 	defer cancel()
-	return clienthook.Of(l.client).CompareLoad(ctx, req)
+	return clienthook.Of(l.client).Call(ctx, clienthook.RPC.CompareLoad, req)
 }
