@@ -24,12 +24,11 @@ func (f AwaitFunc) Accepts(n NameInRemoval) bool { return f == nil || f(n) }
 // AwaitNone is the AwaitFunc of a listing that omits every name that it would have to wait for.
 func AwaitNone(NameInRemoval) bool { return false }
 
-// NameInRemoval is a metric name with a delete, quarantine or release in progress. Its lists include all that the
+// NameInRemoval is a metric name with a delete, quarantine or release in progress. Its units include all that the
 // name has before and after that command.
 type NameInRemoval struct {
-	Name   string
-	Units  []string // the values of window.UnitLabel
-	Labels []string // stored label names; empty on a gateway
+	Name  string
+	Units []string // the values of window.UnitLabel
 }
 
 // removalsInProgress is RemovalsInProgress with DB.mu held.
@@ -89,7 +88,7 @@ func (v *view) selectNamesInProgress(ctx context.Context, inProgress namesByComm
 func (v *view) findNeededName(ctx context.Context, names []string, awaits AwaitFunc) (string, error) {
 	for _, name := range names {
 		described := NameInRemoval{Name: name}
-		if err := v.guard(func() error { return v.addLabelsAndUnits(ctx, &described) }); err != nil {
+		if err := v.guard(func() error { return v.addUnits(ctx, &described) }); err != nil {
 			return "", err
 		}
 		if awaits.Accepts(described) {
@@ -99,25 +98,16 @@ func (v *view) findNeededName(ctx context.Context, names []string, awaits AwaitF
 	return "", nil
 }
 
-// addLabelsAndUnits reads only the indexes, which also have the deleted metrics. It includes the shadows,
+// addUnits reads only the indexes, which also have the deleted metrics. It includes the shadows,
 // whose values a release may bring back.
-func (v *view) addLabelsAndUnits(ctx context.Context, n *NameInRemoval) error {
+func (v *view) addUnits(ctx context.Context, n *NameInRemoval) error {
 	for _, prefix := range []string{"", rows.ShadowMark} {
 		r, err := v.readFamily(ctx, prefix+n.Name, seesAllMetrics)
 		if err != nil {
 			return err
 		}
 		if r.archived != nil {
-			n.Labels = append(n.Labels, r.archived.Labels...)
 			n.Units = append(n.Units, r.archived.Units...)
-		}
-
-		labels, err := r.resident.namePostings(nil)
-		if err != nil {
-			return err
-		}
-		for _, p := range labels {
-			n.Labels = append(n.Labels, p.key)
 		}
 
 		units, err := r.resident.valuePostings(window.UnitLabel, 0)
