@@ -247,6 +247,11 @@ func (o readOutcome) String() string {
 	return fmt.Sprintf("%s %s = %.300q, %v", o.name, o.request, o.response, o.err)
 }
 
+// hasStaleNotice reports whether the response says that it may be out of date. A gateway gets only the cause.
+func (o readOutcome) hasStaleNotice() bool {
+	return strings.Contains(o.response, "may be out of date") || strings.Contains(o.response, `"staleCause"`)
+}
+
 // isUnavailable reports whether the follower has declined to answer. Other errors, such as not_found, are answers.
 func (o readOutcome) isUnavailable() bool {
 	code := connect.CodeOf(o.err)
@@ -458,7 +463,7 @@ func (c *laggingCluster) checkWithoutBarrier(o readOutcome) bool {
 			c.t.Errorf("%v, waited: %v; want the local state at once", o, o.hasWaited)
 		}
 	case o.promise == freshOrQuickNotice:
-		if o.err != nil || o.hasWaited || !strings.Contains(o.response, "may be out of date") {
+		if o.err != nil || o.hasWaited || !o.hasStaleNotice() {
 			c.t.Errorf("%v, waited: %v; want the notice that it may be out of date", o, o.hasWaited)
 		}
 	case o.promise == leaderOnly && o.isForwarded:
@@ -510,7 +515,7 @@ func TestLaggingFollower_ReadsFailOrWarnIfTheLagContinues(t *testing.T) {
 					switch {
 					case c.checkWithoutBarrier(o):
 					case o.promise == freshOrNotice && level == "":
-						if o.err != nil || !strings.Contains(o.response, "may be out of date") {
+						if o.err != nil || !o.hasStaleNotice() {
 							t.Errorf("%v; want the notice that it may be out of date", o)
 						}
 					case !o.isUnavailable():
