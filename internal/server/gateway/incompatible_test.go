@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/http"
@@ -28,6 +29,7 @@ type scriptedMember struct {
 	dmtv1connect.UnimplementedFederationHandler
 	begun    *dmtv1.BeginResponse
 	messages []*dmtv1.ReadResponse
+	readErr  error  // ends each read
 	release  string // stated in the header, unless it is empty
 }
 
@@ -40,7 +42,7 @@ func (m *scriptedMember) Read(_ context.Context, _ *dmtv1.ReadRequest, s *connec
 	for _, message := range m.messages {
 		err = errors.Join(err, s.Send(message))
 	}
-	return err
+	return cmp.Or(err, m.readErr)
 }
 
 // startScriptedCluster returns a gateway of one member, whose BeginResponse is valid.

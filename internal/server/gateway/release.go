@@ -1,8 +1,11 @@
 package gateway
 
 import (
+	"bufio"
 	"errors"
+	"io"
 	"net/http"
+	"strings"
 
 	"connectrpc.com/connect"
 
@@ -22,8 +25,26 @@ func (c *releaseCheck) Do(r *http.Request) (*http.Response, error) {
 		return res, err
 	}
 
-	if err := release.CheckPeer(c.address, res.Header.Get(release.Header)); err != nil {
+	// A member's middleware rejects a stream with the status 200, and without the header.
+	if err := release.CheckPeer(c.address, res.Header.Get(release.Header)); err != nil && !isStreamWithoutMessages(res) {
 		return nil, errors.Join(err, res.Body.Close())
 	}
 	return res, nil
+}
+
+// isStreamWithoutMessages reports whether a response is a Connect stream that begins with its end. The body stays whole.
+func isStreamWithoutMessages(res *http.Response) bool {
+	const endOfStreamFlag = 0b10
+	if !strings.HasPrefix(res.Header.Get("Content-Type"), "application/connect+") {
+		return false
+	}
+
+	body := bufio.NewReader(res.Body)
+	res.Body = struct {
+		io.Reader
+		io.Closer
+	}{body, res.Body}
+
+	flags, err := body.Peek(1)
+	return err == nil && flags[0]&endOfStreamFlag != 0
 }
