@@ -110,14 +110,10 @@ func (c *Client) CompactWithProgress(ctx context.Context, progress func(copiedBy
 		return Compaction{}, err
 	}
 
-	done := Compaction{
+	return Compaction{
 		ID: r.GetId(), Before: r.GetBytesBefore(), After: r.GetBytesAfter(), Took: time.Duration(r.GetTookMs()) * time.Millisecond,
 		Incomplete: r.GetIncomplete(),
-	}
-	if r.GetErasure() == nil && done.Incomplete == "" {
-		done.Incomplete = "names are erased only from cluster format 10 on"
-	}
-	return done, nil
+	}, nil
 }
 
 func (c internalClient) Compact(ctx context.Context, run uint64, progress func(*dmtv1.CompactResponse)) (*dmtv1.CompactResponse, error) {

@@ -80,7 +80,7 @@ func (h *Handle) AddNAt(t time.Time, f float64, n uint64) error {
 //
 // If s has a lower scale than the cluster's precision (see sketch.Sketch.Cap), the handle's other
 // values in that bucket are reduced to the same scale. To avoid that, pass a layered sketch; see
-// sketch.Sketch.Separate. A layered sketch is ingested only once all members support it.
+// sketch.Sketch.Separate.
 //
 // AddSketchAt returns a *RefusedError and records nothing if t is zero or out of range, or if the
 // bucket would exceed sketch.MaxCount values. Recorder.Flush and Recorder.Err also report that

@@ -117,8 +117,7 @@ type Outlier struct {
 	Distance float64
 	// Gap is how far Median lies above that of the typical node, less a margin for chance. The margin narrows as
 	// Count grows, and widens with the number of nodes. Gap is negative for a node below the typical one, and 0 if
-	// the margin covers the difference or the node has one value. It has no certified interval. A member before
-	// 0.11.0 leaves it NaN.
+	// the margin covers the difference or the node has one value. It has no certified interval.
 	//
 	// The typical node is the middle one of the ranked nodes, where idle nodes count less than the others.
 	// Nodes are listed by descending |Gap|, then by the distance of their mean from the typical mean, and then by name.

@@ -59,7 +59,6 @@ func TestCompact_SaysWhichNamesStay(t *testing.T) {
 	}
 	erased := func(e *dmtv1.Erasure) *compactedMember { return &compactedMember{erasure: e} }
 
-	f(erased(nil), true, cli.ExitOK, "erasing them needs cluster format 10")
 	f(erased(&dmtv1.Erasure{}), false, cli.ExitOK, "a: removed group-0/state.db.damaged (2.0 KiB)")
 	f(erased(&dmtv1.Erasure{LabelSets: 2, Nodes: 1}), false, cli.ExitOK, "erased the names of 2 label sets and 1 node\n")
 	f(erased(&dmtv1.Erasure{KeptLabelSetsWithValues: 3}), true, cli.ExitOK, "kept 3 label sets with values")

@@ -58,11 +58,10 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 	}
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
 		out := cli.NewAsyncWriter(s.Out)
-		end, found, err := a.writeNodes(ctx, out, c, metric, read)
+		found, err := a.writeNodes(ctx, out, c, metric, read)
 		if werr := out.Close(); werr != nil {
 			return werr
 		}
-		querycmd.WarnSenders(s.Err, api.StringsFromProto(end.GetWarnings()))
 		if err == nil && !found {
 			return cli.NoDataError("no data for " + string(metric))
 		}
@@ -70,17 +69,15 @@ func runNodes(ctx context.Context, s cli.Streams, a *nodesArgs) error {
 	})
 }
 
-// writeNodes streams the node list, returns its final message, and reports whether it had any nodes. After an error
-// the output is left unterminated, so that it does not look complete.
-func (a *nodesArgs) writeNodes(ctx context.Context, to io.Writer, c *client.Client, metric window.Metric,
-	read window.Read,
-) (end *dmtv1.NodesResponse, found bool, err error) {
+// writeNodes streams the node list, and reports whether it had any nodes. After an error the output
+// is left unterminated, so that it does not look complete.
+func (a *nodesArgs) writeNodes(ctx context.Context, to io.Writer, c *client.Client, metric window.Metric, read window.Read) (found bool, err error) {
 	w := cli.PartWriter{Output: &a.Output, To: to, Name: "nodes"}
 	isHeld := a.Partial && a.Format == "csv" // every row names the missing clusters, but the stream has them at its end
 
 	var held []*dmtv1.NodeInfo
 	var writeErr error
-	end, err = clienthook.Of(c).NodesStream(ctx, string(metric), read, func(part []*dmtv1.NodeInfo) bool {
+	_, err = clienthook.Of(c).NodesStream(ctx, string(metric), read, func(part []*dmtv1.NodeInfo) bool {
 		found = found || len(part) > 0
 		if isHeld {
 			held = append(held, part...)
@@ -93,9 +90,9 @@ func (a *nodesArgs) writeNodes(ctx context.Context, to io.Writer, c *client.Clie
 		writeErr = a.writePart(&w, held)
 	}
 	if err := cmp.Or(err, writeErr); err != nil {
-		return end, found, err
+		return found, err
 	}
-	return end, found, w.Flush()
+	return found, w.Flush()
 }
 
 func (a *nodesArgs) writePart(w *cli.PartWriter, infos []*dmtv1.NodeInfo) error {

@@ -46,8 +46,7 @@ func zoneFromOffsets(r *dmtv1.QueryRequest) (window.Zone, error) {
 }
 
 // zoneToRequest copies the time zone of q to r if a calendar or steps of a day or more depend on it. A zone
-// without a name is sent as "unnamed". The member echoes the name in its response, which proves to
-// the client that the member supports time zones.
+// without a name is sent as "unnamed". The member echoes the name in its response.
 func zoneToRequest(q window.Query, r *dmtv1.QueryRequest) {
 	if q.Zone.IsUTC() || q.Step < window.Day.Duration() && !q.UsesCalendar() {
 		return

@@ -47,8 +47,6 @@ func (g *Clusters) CompareLoad(ctx context.Context, req *dmtv1.CompareLoadReques
 		case api.ClusterOK:
 			loadcheck.Merge(res, o.res)
 		case api.ClusterDenied:
-		case api.ClusterOutdated:
-			return nil, api.Error(connect.CodeUnimplemented, api.Detail(api.ReasonUnknownMethod, "", ""), "%v", o.err)
 		default:
 			// The client would retry the code Unavailable until its timeout.
 			return nil, api.Error(connect.CodeFailedPrecondition, api.Detail(api.ReasonClusterUnavailable, "", g.all[i].name), "%v", o.err)

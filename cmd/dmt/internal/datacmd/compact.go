@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -39,8 +38,7 @@ It also erases the names of the metrics, label sets and nodes whose values have 
 deleted, and counts the deleted names that must stay. For that, it waits for running deletes,
 truncates the log after any delete, and removes the file state.db.damaged that a repair has
 left. If a member may still hold erased names, because there is no leader or a member is
-absent, the command says so, and fails with --all. Names are erased only from cluster
-format 10 on.
+absent, the command says so, and fails with --all.
 
 Queries and writes continue, but the member does not flush until the copy is complete. A
 leader whose memory buffer fills up in that time rejects writes temporarily. The copy
@@ -247,13 +245,8 @@ func compactMember(ctx context.Context, s cli.Streams, a *compactArgs, addr stri
 func noteErasure(w io.Writer, results []*dmtv1.CompactResponse) {
 	// Each compaction begins with an erasure for the whole cluster. A name that one of them has kept is on that member.
 	var total dmtv1.Erasure
-	var oldFormatIDs []string
 	for _, res := range results {
 		e := res.GetErasure()
-		if e == nil && res.GetIncomplete() == "" {
-			oldFormatIDs = append(oldFormatIDs, res.GetId())
-		}
-
 		total.LabelSets += e.GetLabelSets()
 		total.Nodes += e.GetNodes()
 		total.KeptLabelSetsWithValues = max(total.KeptLabelSetsWithValues, e.GetKeptLabelSetsWithValues())
@@ -262,10 +255,6 @@ func noteErasure(w io.Writer, results []*dmtv1.CompactResponse) {
 		total.KeptWritten = max(total.KeptWritten, e.GetKeptWritten())
 	}
 
-	if len(oldFormatIDs) > 0 {
-		cli.Notef(w, "the names of deleted data stay on %s: erasing them needs cluster format 10, so complete the upgrade, and compact again",
-			strings.Join(oldFormatIDs, ", "))
-	}
 	if total.LabelSets+total.Nodes > 0 {
 		cli.Notef(w, "erased the names of %s and %s", cli.Count(total.LabelSets, "label set"), cli.Count(total.Nodes, "node"))
 	}

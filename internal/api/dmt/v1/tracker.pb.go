@@ -5767,8 +5767,7 @@ type NodesResponse struct {
 	// Sorted by node.
 	Nodes        []*NodeInfo `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	AppliedIndex uint64      `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
-	// As in QueryResponse. A stream has these in the last message.
-	Warnings        *structpb.ListValue `protobuf:"bytes,52,opt,name=warnings,proto3" json:"warnings,omitempty"`
+	// As in QueryResponse. A stream has it in the last message.
 	MissingClusters *structpb.ListValue `protobuf:"bytes,53,opt,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -5816,13 +5815,6 @@ func (x *NodesResponse) GetAppliedIndex() uint64 {
 		return x.AppliedIndex
 	}
 	return 0
-}
-
-func (x *NodesResponse) GetWarnings() *structpb.ListValue {
-	if x != nil {
-		return x.Warnings
-	}
-	return nil
 }
 
 func (x *NodesResponse) GetMissingClusters() *structpb.ListValue {
@@ -12372,11 +12364,10 @@ type CompactResponse struct {
 	BytesCopied *int64 `protobuf:"varint,8,opt,name=bytes_copied,json=bytesCopied,proto3,oneof" json:"bytes_copied,omitempty"`
 	// The sizes and time of the compaction of the log, if that has run. Its file is "log".
 	Log *CompactResponse `protobuf:"bytes,9,opt,name=log,proto3" json:"log,omitempty"`
-	// The erasure of deleted names that preceded the compaction. It is absent if it has failed, and below
-	// cluster format 10, where all names stay.
+	// The erasure of deleted names that preceded the compaction. It is absent if it has failed.
 	Erasure *Erasure `protobuf:"bytes,10,opt,name=erasure,proto3" json:"erasure,omitempty"`
-	// Why the member may still hold the names of deleted label sets and nodes, with the next step. It is
-	// empty below cluster format 10. A later call with the same run reports if the names may have returned.
+	// Why the member may still hold the names of deleted label sets and nodes, with the next step.
+	// A later call with the same run reports if the names may have returned.
 	Incomplete string `protobuf:"bytes,11,opt,name=incomplete,proto3" json:"incomplete,omitempty"`
 	// The size of the file state.db.damaged, if the compaction has removed it.
 	DamagedBytesRemoved int64 `protobuf:"varint,12,opt,name=damaged_bytes_removed,json=damagedBytesRemoved,proto3" json:"damaged_bytes_removed,omitempty"`
@@ -17021,12 +17012,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\rmax_staleness\x18\x03 \x01(\tR\fmaxStaleness\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
 	"\n" +
-	"\b_partial\"\xdb\x01\n" +
+	"\b_partial\"\xa9\x01\n" +
 	"\rNodesResponse\x12&\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x10.dmt.v1.NodeInfoR\x05nodes\x12#\n" +
-	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x126\n" +
-	"\bwarnings\x184 \x01(\v2\x1a.google.protobuf.ListValueR\bwarnings\x12E\n" +
-	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClusters\"\xb0\x01\n" +
+	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
+	"\x10missing_clusters\x185 \x01(\v2\x1a.google.protobuf.ListValueR\x0fmissingClustersJ\x04\b4\x105\"\xb0\x01\n" +
 	"\bNodeInfo\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x120\n" +
@@ -18437,311 +18427,310 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	203, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
 	203, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	204, // 102: dmt.v1.NodesResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 103: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 104: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	203, // 105: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	74,  // 106: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	41,  // 107: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	204, // 108: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	177, // 109: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	203, // 110: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	74,  // 111: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
-	74,  // 112: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
-	77,  // 113: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
-	77,  // 114: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
-	77,  // 115: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
-	77,  // 116: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
-	203, // 117: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 118: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 119: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 120: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	203, // 121: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	203, // 122: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	203, // 123: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 124: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 125: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 126: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	81,  // 127: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	203, // 128: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 129: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 130: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
-	87,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	204, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	203, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	203, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	203, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	203, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	203, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	203, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	91,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	91,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	90,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	204, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	204, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	177, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 152: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 153: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	91,  // 154: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	205, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	205, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	205, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	205, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	95,  // 159: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	94,  // 160: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	94,  // 161: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	99,  // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	99,  // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	204, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	96,  // 166: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	98,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	204, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	97,  // 169: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
-	177, // 170: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	203, // 171: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	203, // 172: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	203, // 173: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	203, // 174: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 175: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	203, // 176: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	195, // 177: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	196, // 178: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	99,  // 179: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	99,  // 180: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	197, // 181: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	198, // 182: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	99,  // 183: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	99,  // 184: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
-	99,  // 185: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
-	99,  // 186: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	100, // 187: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	100, // 188: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 189: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	203, // 190: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	112, // 191: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	113, // 192: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	110, // 193: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	111, // 194: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	109, // 195: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	203, // 196: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	108, // 197: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	103, // 198: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	203, // 199: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
-	104, // 200: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	102, // 201: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	107, // 202: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	203, // 203: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	199, // 204: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	113, // 205: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	122, // 206: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	203, // 207: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	203, // 208: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	203, // 209: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	122, // 210: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	128, // 211: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	139, // 212: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	134, // 213: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	134, // 214: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	134, // 215: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	138, // 216: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	203, // 217: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	203, // 218: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	203, // 219: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	203, // 220: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	203, // 221: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	203, // 222: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	203, // 223: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	203, // 224: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	113, // 225: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	148, // 226: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	149, // 227: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	151, // 228: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
-	152, // 229: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
-	152, // 230: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
-	157, // 231: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	158, // 232: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	203, // 233: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	162, // 234: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	163, // 235: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	161, // 236: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
-	203, // 237: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	112, // 238: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 239: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	203, // 240: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	203, // 241: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	205, // 242: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	205, // 243: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	166, // 244: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 245: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 246: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	205, // 247: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	205, // 248: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	171, // 249: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	170, // 250: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	171, // 251: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	170, // 252: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	200, // 253: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	171, // 254: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	109, // 255: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	171, // 256: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	177, // 257: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	178, // 258: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	181, // 259: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	183, // 260: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	204, // 261: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 262: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	182, // 263: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
-	203, // 264: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
-	203, // 265: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	201, // 266: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
-	161, // 267: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
-	179, // 268: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
-	181, // 269: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	203, // 270: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	192, // 271: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	203, // 272: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 273: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	204, // 274: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 275: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	204, // 276: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	190, // 277: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	204, // 278: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	203, // 279: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	191, // 280: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	191, // 281: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	202, // 282: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	203, // 283: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	203, // 284: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	203, // 285: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	193, // 286: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	193, // 287: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 288: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 289: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	203, // 290: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	203, // 291: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 292: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 293: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 294: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 295: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 296: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 297: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 298: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 299: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 300: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 301: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 302: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 303: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 304: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 305: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 306: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 307: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	179, // 308: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 309: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 310: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 311: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 312: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 313: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 314: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 315: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	188, // 316: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	101, // 317: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	114, // 318: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	116, // 319: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	118, // 320: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	131, // 321: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	132, // 322: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	135, // 323: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	136, // 324: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	140, // 325: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	142, // 326: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	143, // 327: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	120, // 328: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	123, // 329: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	124, // 330: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	144, // 331: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	146, // 332: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	105, // 333: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	159, // 334: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	150, // 335: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	155, // 336: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	168, // 337: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	172, // 338: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	174, // 339: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 340: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	167, // 341: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	126, // 342: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	129, // 343: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	186, // 344: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	184, // 345: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
-	35,  // 346: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	153, // 347: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
-	11,  // 348: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 349: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 350: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 351: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 352: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 353: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 354: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 355: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 356: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 357: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 358: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 359: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 360: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 361: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	180, // 362: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 363: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 364: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 365: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 366: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 367: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 368: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 369: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	189, // 370: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	102, // 371: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	115, // 372: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	117, // 373: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	119, // 374: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	133, // 375: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	133, // 376: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	137, // 377: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	137, // 378: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	141, // 379: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	141, // 380: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	141, // 381: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	121, // 382: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	122, // 383: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	125, // 384: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	145, // 385: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	147, // 386: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	106, // 387: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	160, // 388: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	151, // 389: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	156, // 390: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	169, // 391: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	173, // 392: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	175, // 393: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 394: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	148, // 395: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	127, // 396: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	130, // 397: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	187, // 398: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	185, // 399: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
-	36,  // 400: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	154, // 401: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
-	348, // [348:402] is the sub-list for method output_type
-	294, // [294:348] is the sub-list for method input_type
-	294, // [294:294] is the sub-list for extension type_name
-	294, // [294:294] is the sub-list for extension extendee
-	0,   // [0:294] is the sub-list for field type_name
+	204, // 102: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 103: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	203, // 104: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	74,  // 105: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	41,  // 106: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	204, // 107: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	177, // 108: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	203, // 109: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	74,  // 110: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
+	74,  // 111: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
+	77,  // 112: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
+	77,  // 113: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
+	77,  // 114: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
+	77,  // 115: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
+	203, // 116: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 117: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 118: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 119: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	203, // 120: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	203, // 121: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	203, // 122: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 123: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 124: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	41,  // 125: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	81,  // 126: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	203, // 127: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 128: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	80,  // 129: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
+	87,  // 130: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	204, // 131: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 132: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	203, // 133: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	203, // 134: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	203, // 135: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	203, // 136: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 137: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	203, // 138: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	203, // 139: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 140: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	91,  // 141: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	91,  // 142: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	90,  // 143: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 144: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 145: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	204, // 146: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 147: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 148: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	204, // 149: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	177, // 150: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 151: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 152: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	91,  // 153: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	205, // 154: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	205, // 155: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	205, // 156: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	205, // 157: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	95,  // 158: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	94,  // 159: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	94,  // 160: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	99,  // 161: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	99,  // 162: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	204, // 163: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 164: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	96,  // 165: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	98,  // 166: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	204, // 167: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	97,  // 168: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
+	177, // 169: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	203, // 170: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	203, // 171: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	203, // 172: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	203, // 173: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 174: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	203, // 175: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	195, // 176: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	196, // 177: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	99,  // 178: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	99,  // 179: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	197, // 180: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	198, // 181: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	99,  // 182: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	99,  // 183: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
+	99,  // 184: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
+	99,  // 185: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	100, // 186: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	100, // 187: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 188: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	203, // 189: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	112, // 190: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	113, // 191: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	110, // 192: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	111, // 193: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	109, // 194: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	203, // 195: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	108, // 196: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	103, // 197: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	203, // 198: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
+	104, // 199: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	102, // 200: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	107, // 201: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	203, // 202: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	199, // 203: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	113, // 204: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	122, // 205: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	203, // 206: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	203, // 207: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	203, // 208: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	122, // 209: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	128, // 210: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	139, // 211: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	134, // 212: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	134, // 213: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	134, // 214: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	138, // 215: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	203, // 216: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	203, // 217: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	203, // 218: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	203, // 219: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	203, // 220: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	203, // 221: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	203, // 222: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	203, // 223: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	113, // 224: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	148, // 225: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	149, // 226: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	151, // 227: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
+	152, // 228: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
+	152, // 229: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
+	157, // 230: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	158, // 231: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	203, // 232: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	162, // 233: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	163, // 234: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	161, // 235: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
+	203, // 236: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	112, // 237: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 238: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	203, // 239: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	203, // 240: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	205, // 241: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	205, // 242: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	166, // 243: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 244: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 245: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	205, // 246: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	205, // 247: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	171, // 248: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	170, // 249: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	171, // 250: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	170, // 251: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	200, // 252: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	171, // 253: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	109, // 254: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	171, // 255: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	177, // 256: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	178, // 257: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	181, // 258: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	183, // 259: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	204, // 260: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	203, // 261: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	182, // 262: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
+	203, // 263: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
+	203, // 264: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	201, // 265: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	161, // 266: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
+	179, // 267: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
+	181, // 268: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	203, // 269: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	192, // 270: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	203, // 271: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	203, // 272: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	204, // 273: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	204, // 274: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 275: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	190, // 276: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	204, // 277: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	203, // 278: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	191, // 279: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	191, // 280: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	202, // 281: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	203, // 282: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	203, // 283: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	203, // 284: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	193, // 285: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	193, // 286: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	95,  // 287: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	96,  // 288: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	203, // 289: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	203, // 290: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 291: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 292: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 293: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 294: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 295: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 296: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 297: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 298: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 299: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 300: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 301: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 302: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 303: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 304: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 305: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	85,  // 306: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	179, // 307: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 308: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 309: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 310: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 311: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 312: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	88,  // 313: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	92,  // 314: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	188, // 315: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	101, // 316: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	114, // 317: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	116, // 318: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	118, // 319: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	131, // 320: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	132, // 321: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	135, // 322: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	136, // 323: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	140, // 324: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	142, // 325: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	143, // 326: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	120, // 327: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	123, // 328: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	124, // 329: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	144, // 330: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	146, // 331: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	105, // 332: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	159, // 333: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	150, // 334: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	155, // 335: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	168, // 336: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	172, // 337: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	174, // 338: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 339: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	167, // 340: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	126, // 341: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	129, // 342: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	186, // 343: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	184, // 344: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
+	35,  // 345: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	153, // 346: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
+	11,  // 347: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 348: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 349: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 350: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 351: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 352: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 353: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 354: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 355: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 356: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 357: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 358: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 359: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	86,  // 360: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	180, // 361: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 362: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 363: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 364: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 365: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 366: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	89,  // 367: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	93,  // 368: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	189, // 369: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	102, // 370: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	115, // 371: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	117, // 372: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	119, // 373: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	133, // 374: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	133, // 375: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	137, // 376: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	137, // 377: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	141, // 378: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	141, // 379: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	141, // 380: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	121, // 381: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	122, // 382: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	125, // 383: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	145, // 384: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	147, // 385: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	106, // 386: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	160, // 387: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	151, // 388: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	156, // 389: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	169, // 390: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	173, // 391: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	175, // 392: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 393: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	148, // 394: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	127, // 395: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	130, // 396: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	187, // 397: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	185, // 398: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
+	36,  // 399: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	154, // 400: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
+	347, // [347:401] is the sub-list for method output_type
+	293, // [293:347] is the sub-list for method input_type
+	293, // [293:293] is the sub-list for extension type_name
+	293, // [293:293] is the sub-list for extension extendee
+	0,   // [0:293] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
