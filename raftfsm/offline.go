@@ -15,6 +15,8 @@ import (
 // These functions work on the data directory of a stopped member.
 
 // The options and results of these functions, which package datadir documents.
+//
+//nolint:revive // an alias needs no comment of its own
 type (
 	DirReport      = datadir.Report
 	RecoverOptions = datadir.RecoverOptions
