@@ -91,18 +91,19 @@ func ReplaceInSelector(selector string, replace func(string) string) string {
 	name := replace(sel.Name())
 	wholeName := name + "{*}"
 
+	// The result is stored, so all releases must agree on the limits. They count the braces of a metric without labels,
+	// and the star and the duplicate conditions of a selector.
 	if metric, isClosed := sel.Metric(); isClosed {
 		labels := metric.Labels()
 		for i, l := range labels {
 			labels[i] = window.Label{Name: replaceLabel(l.Name), Value: replaceValue(l.Value)}
 		}
-		if metric, err = window.ExactMetric(name, labels...); err != nil {
+		if metric, err = window.ExactMetric(name, labels...); err != nil || len(name)+len("{}") > window.MaxMetricBytes {
 			return wholeName
 		}
 		return string(metric)
 	}
 
-	// The result is stored, so all releases must agree on the limit. It counts a star and duplicate conditions.
 	sizeBytes := len(wholeName)
 	conditions := sel.Conditions()
 	for i, c := range conditions {

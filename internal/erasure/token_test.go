@@ -75,6 +75,16 @@ func TestReplaceInSelector_CountsAStar(t *testing.T) {
 	}
 }
 
+// Members of 0.11.0 apply the same erasure, and must store the same selector.
+func TestReplaceInSelector_CountsEmptyBraces(t *testing.T) {
+	for spareBytes, suffix := range []string{"{*}", "{*}", ""} {
+		name := strings.Repeat("m", window.MaxMetricBytes-spareBytes)
+		if got := ReplaceInSelector(name, strings.Clone); got != name+suffix {
+			t.Errorf("ReplaceInSelector of a name of %d bytes has %d bytes, want the suffix %q", len(name), len(got), suffix)
+		}
+	}
+}
+
 func TestReplaceInNodes_ReplacesOnlyLiterals(t *testing.T) {
 	patterns := []string{`w\[1\]`, "web-*"}
 	hidden := ReplaceInNodes(patterns, Token)
