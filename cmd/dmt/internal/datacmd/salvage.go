@@ -275,6 +275,9 @@ func (c salvageCluster) HandIn(ctx context.Context, b *storage.Batch) (map[int]s
 	return refused, nil
 }
 
+// A salvage would skip the streams of a cluster that lacks this interface.
+var _ raftfsm.StreamCluster = salvageCluster{}
+
 func (c salvageCluster) HandInMarked(ctx context.Context, list []storage.Marked) (raftfsm.MarkedAnswers, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
