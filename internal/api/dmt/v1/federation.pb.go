@@ -368,6 +368,9 @@ type BeginResponse struct {
 	// In the syntax of a retention file.
 	Tiers    string `protobuf:"bytes,4,opt,name=tiers,proto3" json:"tiers,omitempty"`
 	Retained *Grid  `protobuf:"bytes,5,opt,name=retained,proto3" json:"retained,omitempty"`
+	// stale_cause as a whole sentence. A member cannot refuse a gateway of 0.10, which would take stale data for current
+	// without it.
+	StaleNotice string `protobuf:"bytes,6,opt,name=stale_notice,json=staleNotice,proto3" json:"stale_notice,omitempty"`
 	// Why the data may be out of date. Empty if it is current.
 	StaleCause string `protobuf:"bytes,70,opt,name=stale_cause,json=staleCause,proto3" json:"stale_cause,omitempty"`
 	// With stale_cause, the time up to which the member has all values, in Unix milliseconds.
@@ -443,6 +446,13 @@ func (x *BeginResponse) GetRetained() *Grid {
 		return x.Retained
 	}
 	return nil
+}
+
+func (x *BeginResponse) GetStaleNotice() string {
+	if x != nil {
+		return x.StaleNotice
+	}
+	return ""
 }
 
 func (x *BeginResponse) GetStaleCause() string {
@@ -2002,22 +2012,23 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12 \n" +
 	"\fmay_be_stale\x18\x03 \x01(\bR\n" +
 	"mayBeStale\x12\x0e\n" +
-	"\x02tz\x18\x04 \x01(\tR\x02tz\"\x85\x03\n" +
+	"\x02tz\x18\x04 \x01(\tR\x02tz\"\x94\x03\n" +
 	"\rBeginResponse\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12\x1c\n" +
 	"\tprecision\x18\x03 \x01(\rR\tprecision\x12\x14\n" +
 	"\x05tiers\x18\x04 \x01(\tR\x05tiers\x12(\n" +
-	"\bretained\x18\x05 \x01(\v2\f.dmt.v1.GridR\bretained\x12\x1f\n" +
+	"\bretained\x18\x05 \x01(\v2\f.dmt.v1.GridR\bretained\x12!\n" +
+	"\fstale_notice\x18\x06 \x01(\tR\vstaleNotice\x12\x1f\n" +
 	"\vstale_cause\x18F \x01(\tR\n" +
 	"staleCause\x12*\n" +
 	"\x11complete_until_ms\x18\v \x01(\x03R\x0fcompleteUntilMs\x12\x1d\n" +
 	"\n" +
 	"has_tokens\x18\a \x01(\bR\thasTokens\x12\x18\n" +
 	"\alimited\x18\b \x01(\bR\alimited\x12'\n" +
-	"\x0fmetric_patterns\x18\t \x03(\tR\x0emetricPatternsJ\x04\b\x06\x10\aJ\x04\b\n" +
-	"\x10\vR\fstale_noticeR\tspellings\"\x1d\n" +
+	"\x0fmetric_patterns\x18\t \x03(\tR\x0emetricPatternsJ\x04\b\n" +
+	"\x10\vR\tspellings\"\x1d\n" +
 	"\x05Texts\x12\x14\n" +
 	"\x05texts\x18\x01 \x03(\tR\x05texts\".\n" +
 	"\bTimeSpan\x12\x12\n" +
