@@ -40,7 +40,10 @@ func TestCompact_SaysWhichNamesStay(t *testing.T) {
 	f := func(m *compactedMember, all bool, wantCode int, want string) {
 		t.Helper()
 		_, handler := dmtv1connect.NewTrackerHandler(m)
-		server := httptest.NewUnstartedServer(handler)
+		server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set(release.Header, release.Current)
+			handler.ServeHTTP(w, r)
+		}))
 		m.address = server.Listener.Addr().String()
 		server.Config.Protocols = new(http.Protocols)
 		server.Config.Protocols.SetHTTP1(true)

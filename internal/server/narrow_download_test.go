@@ -15,6 +15,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/progress"
+	"github.com/distributed-median-tracker/dmt/internal/base/release"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/testing/memnet"
 )
@@ -142,6 +143,7 @@ func TestNarrowDownload_GatewayTimesTheBytesOfAReport(t *testing.T) {
 					return
 				}
 				w.Header().Set("Content-Type", "application/proto")
+				w.Header().Set(release.Header, release.Current)
 				for i := 0; i < 10 && r.Context().Err() == nil; i++ {
 					w.Write([]byte{0xf8, 0x7f, 0}) // an unknown field
 					w.(http.Flusher).Flush()
