@@ -106,6 +106,32 @@ func TestQuery_AssumesUnitsBehindTotalsAtTheRowLimit(t *testing.T) {
 	}
 }
 
+// The units are the same whether a query reads label sets, totals or the archive.
+func TestQuery_FindsUnitsOfPrometheus(t *testing.T) {
+	db := variantsDB{newDB(t), t}
+	db.apply(Entry{Kind: KindFormat, Format: ClusterFormat7})
+	for route := range 50 {
+		db.add(newDelta(fmt.Sprintf(`lat{__unit__="seconds",route="%d"}`, route), "a", 100, 1))
+	}
+	db.add(newDelta(`lat{__unit__="milliseconds"}`, "a", 110, 1), newDelta(`lat{route="0"}`, "a", 120, 1))
+	db.add(newDelta(`lat{__res_unit="us",__unit__="hours"}`, "a", 130, 1))
+
+	f := func(state string) {
+		t.Helper()
+		for to, want := range map[int64][]string{110: {"seconds"}, 120: {"milliseconds", "seconds"}, 140: {"", "milliseconds", "seconds", "us"}} {
+			if got := mustQuery(t, db.DB, window.Query{Metric: "lat{*}", Span: spanOf(100, to)}).AllUnits(); !slices.Equal(got, want) {
+				t.Errorf("%s, until %d: the units are %q, want %q", state, to, got, want)
+			}
+		}
+	}
+	f("in memory")
+	mustFlush(t, db.DB)
+	mustBuild(t, db.DB)
+	f("with totals")
+	archiveEverything(t, db.DB)
+	f("archived")
+}
+
 // A list for each group would take memory in proportion to groups times nodes.
 func TestQuery_GroupsShareTheirNodesBeyondTheRowLimit(t *testing.T) {
 	db := variantsDB{newDB(t), t}

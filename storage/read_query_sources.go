@@ -120,7 +120,7 @@ func (s *scanner) chooseSources(req sourceRequest, add addSource) error {
 			return err
 		}
 
-		src := newSource(snapshot, valueOrEmpty(t.labels, window.UnitLabel))
+		src := newSource(snapshot, cmp.Or(valueOrEmpty(t.labels, window.UnitLabel), valueOrEmpty(t.labels, window.PrometheusUnitLabel)))
 		if t.variesInUnit {
 			src.unit = unitOrNone
 		}
@@ -164,13 +164,14 @@ func (s *scanner) addArchivedSources(chunk *archivedSets, positions []uint32, gr
 		return err
 	}
 	units, err := chunk.Label(window.UnitLabel)
-	if err = cmp.Or(err, s.needLabelSets(0, len(positions))); err != nil {
+	prometheusUnits, prometheusErr := chunk.Label(window.PrometheusUnitLabel)
+	if err = cmp.Or(err, prometheusErr, s.needLabelSets(0, len(positions))); err != nil {
 		return err
 	}
 
 	for i, position := range positions {
 		src := newArchivedSource(&chunk.Entries[position])
-		if unit := units.ValueOf(int(position)); unit != "" {
+		if unit := cmp.Or(units.ValueOf(int(position)), prometheusUnits.ValueOf(int(position))); unit != "" {
 			src.unit = unique.Make(unit)
 		}
 

@@ -18,7 +18,7 @@ type plannedTotal struct {
 	metric *metric
 	labels []window.Label
 
-	variesInUnit bool // only some of its metrics state a unit
+	variesInUnit bool // its metrics differ in a label that states a unit
 }
 
 // groupLabels returns the total's values of some labels.
@@ -113,7 +113,7 @@ func (c *totalsChooser) snapshotIfUsable(g *totalSet) *usableTotals {
 		return nil
 	}
 
-	labels := append(lists.Map(c.metrics.conditions, LabelCondition.Label), window.UnitLabel)
+	labels := append(lists.Map(c.metrics.conditions, LabelCondition.Label), window.UnitLabel, window.PrometheusUnitLabel)
 	return &usableTotals{g.active, len(g.active.totals), slices.DeleteFunc(labels, g.separatesLabelValues)}
 }
 
@@ -178,6 +178,7 @@ func (c *catalogue) selectTotals(
 	mayVary := slices.DeleteFunc(distinct, g.separatesLabelValues)
 
 	mayVaryInUnit := slices.Contains(usable.varying, window.UnitLabel)
+	mayVaryInPrometheusUnit := slices.Contains(usable.varying, window.PrometheusUnitLabel)
 
 	var p totalsPlan
 totals:
@@ -194,7 +195,8 @@ totals:
 		if slices.ContainsFunc(mayVary, t.varies) {
 			return nil, false
 		}
-		p = lists.AppendDoubling(p, plannedTotal{&t.metric, t.labels, mayVaryInUnit && t.varies(window.UnitLabel)})
+		variesInUnit := mayVaryInUnit && t.varies(window.UnitLabel) || mayVaryInPrometheusUnit && t.varies(window.PrometheusUnitLabel)
+		p = lists.AppendDoubling(p, plannedTotal{&t.metric, t.labels, variesInUnit})
 	}
 	return p, true
 }

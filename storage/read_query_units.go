@@ -5,15 +5,17 @@ import (
 	"slices"
 	"unique"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
 var (
 	noUnit = unique.Make("")
 
-	// unitOrNone is the unit of a total in which only some metrics state one. No label value contains NUL.
+	// unitOrNone is the unit of a total whose metrics differ in theirs. No label value contains NUL.
 	unitOrNone = unique.Make("\x00")
 )
 
@@ -37,10 +39,25 @@ func (p *planner) findUnits(plan *queryPlan) error {
 	if err != nil {
 		return err
 	}
-	for _, unit := range slices.Concat([]string{""}, stated) {
-		if err := p.findUnitBehindTotals(plan, mixed, unit); err != nil {
+	for _, unit := range stated {
+		if err := p.findUnitBehindTotals(plan, mixed, unit, match.In(window.UnitLabel, unit)); err != nil {
 			return err
 		}
+	}
+
+	stated, err = p.selection.selected.listPrometheusUnits(plan.resultSpan)
+	if err != nil {
+		return err
+	}
+	for _, unit := range append(stated, "") {
+		err := p.findUnitBehindTotals(plan, mixed, unit, match.In(window.UnitLabel, ""), match.In(window.PrometheusUnitLabel, unit))
+		if err != nil {
+			return err
+		}
+	}
+
+	for _, g := range mixed {
+		g.units = lists.SortedSet(g.units)
 	}
 	return nil
 }
@@ -79,15 +96,15 @@ func (p *planner) findUnitsOfSources(plan *queryPlan, g *metricGroup) error {
 }
 
 // findUnitBehindTotals adds a unit to the groups that have values of it. Their totals cannot tell, so it reads the
-// metrics with that unit, until it has found one for each group.
-func (p *planner) findUnitBehindTotals(plan *queryPlan, groups []*metricGroup, unit string) error {
+// metrics that meet the conditions, until it has found one for each group.
+func (p *planner) findUnitBehindTotals(plan *queryPlan, groups []*metricGroup, unit string, conditions ...LabelCondition) error {
 	pending := make(map[string]*metricGroup)
 	for _, g := range groups {
 		pending[p.keyOfGroup(g.labels)] = g
 	}
 
 	selected := p.selection.selected
-	ofUnit := selected.withConditions(append(slices.Clip(selected.conditions), match.In(window.UnitLabel, unit))...)
+	ofUnit := selected.withConditions(slices.Concat(selected.conditions, conditions)...)
 	err := ofUnit.eachIn(plan.resultSpan, p.nodeFilter.listedSet, forEachMetric(func(m *metric) error {
 		key := p.keyOfGroup(m.nameWithLabels().Group(p.query.GroupBy))
 		g := pending[key]
@@ -152,6 +169,22 @@ func (r *familyReader) listStatedUnits() (units []string, _ error) {
 		units = append(units, p.key)
 	}
 
-	slices.Sort(units)
-	return slices.DeleteFunc(slices.Compact(units), func(unit string) bool { return unit == "" }), err
+	return evaluate.StatedUnits(lists.SortedSet(units)), err
+}
+
+// listPrometheusUnits returns the sorted values of window.PrometheusUnitLabel, at least those of a span.
+func (r *familyReader) listPrometheusUnits(span window.Span) (units []string, err error) {
+	add := func(sets labelSets, _ *rows.NodeSet) error {
+		postings, err := sets.valuePostings(window.PrometheusUnitLabel, 0)
+		units = append(units, lists.Map(postings, func(p posting) string { return p.key })...)
+		return err
+	}
+
+	// The archive's summary has only the name of the label, so its chunks must be read.
+	if r.archived != nil && slices.Contains(r.archived.Labels, window.PrometheusUnitLabel) {
+		err = r.eachIn(span, nil, add)
+	} else {
+		err = add(r.resident, nil)
+	}
+	return evaluate.StatedUnits(lists.SortedSet(units)), err
 }

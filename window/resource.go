@@ -1,6 +1,7 @@
 package window
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -23,6 +24,9 @@ const (
 
 	// UnitLabel is the stored name of the resource label that holds the unit.
 	UnitLabel = ResourcePrefix + "unit"
+
+	// PrometheusUnitLabel is the ordinary label in which Prometheus states a unit. UnitLabel takes precedence.
+	PrometheusUnitLabel = "__unit__"
 )
 
 // IsResource reports whether l is a resource label.
@@ -34,10 +38,11 @@ func (m Metric) mayHaveResourceLabels() bool { return strings.Contains(string(m)
 
 // Unit returns the unit that the sender has stated, or "".
 func (m Metric) Unit() string {
-	if !m.mayHaveResourceLabels() {
+	if !strings.Contains(string(m), "_unit") { // both labels contain it
 		return ""
 	}
-	return labelValue(m.Labels(), UnitLabel)
+	labels := m.Labels()
+	return cmp.Or(labelValue(labels, UnitLabel), labelValue(labels, PrometheusUnitLabel))
 }
 
 // WithoutResource returns m without its resource labels. As a selector, the result

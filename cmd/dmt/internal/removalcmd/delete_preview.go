@@ -77,7 +77,7 @@ func (p *removalPreview) countSelected(ctx context.Context, c *client.Client) (v
 
 // count runs q for each kind of values that the command takes. It also returns the span of the results.
 func (p *removalPreview) count(ctx context.Context, c *client.Client, q window.Query) (n valueCount, span window.Span, _ error) {
-	q.GroupBy = []string{window.UnitLabel} // no result may merge units
+	q.GroupBy = []string{window.UnitLabel, window.PrometheusUnitLabel} // no result may merge units
 	for _, q.Quarantined = range []bool{false, true} {
 		if !p.takes(q.Quarantined) {
 			continue
