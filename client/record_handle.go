@@ -189,8 +189,8 @@ func (h *Handle) AddN(f float64, n uint64) error {
 	return nil
 }
 
-// AddDuration records d in the unit that the metric's name ends in: _ns, _us, _ms or _s, or spelled out as in
-// _seconds. It keeps fractions, so 1.5 ms in request_ms is 1.5. Like Add, it takes a lock for those.
+// AddDuration records d in the unit that the metric's name ends in: _ns, _us, _ms or _s, or a word as in _millis,
+// _seconds or _minutes. It keeps fractions, so 1.5 ms in request_ms is 1.5. Like Add, it takes a lock for those.
 //
 // If the metric has no unit of time, the value is rejected with ReasonBadMetric, and Recorder.Flush and
 // Recorder.Err report the loss.

@@ -173,6 +173,9 @@ func TestHandle_AddDurationUsesTheUnitOfTheMetric(t *testing.T) {
 	f(`a_milliseconds{route="/a_s"}`, -2*time.Second, "-2000")
 	f("a_us", time.Nanosecond, "0.001")
 	f("a_seconds", 70*time.Millisecond, "0.07")
+	f("db_millis", time.Second, "1000")
+	f("job_duration_sec", time.Second, "1")
+	f("job_minutes", 90*time.Second, "1.5")
 	f("a_ns", math.MaxInt64, "9223372036854775807")
 	f(`b_ms{__res_unit="min"}`, 90*time.Second, "1.5")
 }
@@ -192,6 +195,7 @@ func TestHandle_AddDurationNeedsAUnitOfTime(t *testing.T) {
 		}
 	}
 	f("latency", "latency has no unit of time")
+	f("wait_min", "wait_min has no unit of time")
 	f("size_bytes", "size_bytes has no unit of time")
 	f(`depth_ms{__res_unit="m"}`, "has no unit of time")
 	f("not valid_ms", "after the name")

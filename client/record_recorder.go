@@ -168,7 +168,7 @@ func (r *Recorder) getOrCreateHandle(m window.Metric) *Handle {
 		// Clone the metric, which may be a substring that keeps a large string alive.
 		m = window.Metric(strings.Clone(string(m)))
 		h = &Handle{sender: r.sender, source: &r.sourceState, recorder: r, node: r.node, metric: m, rejectErr: r.nodeErr}
-		h.timeUnit = units.Duration(units.Of(m.Name(), m.Unit()))
+		h.timeUnit = units.Of(m.Name(), m.Unit()).Duration()
 		h.lastUsedBucket = r.sender.metrics.bucket.Load()
 		h.isReleased.Store(true)
 	}

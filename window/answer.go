@@ -57,7 +57,7 @@ type Answer struct {
 	// It is 0 for a query of quarantined values.
 	Quarantines int
 	// Units lists the sorted Result.Units of all results that have several. It is nil in the answer of a cluster,
-	// which rejects such a query with ReasonMixedUnits unless they are spellings of one unit.
+	// which rejects such a query with ReasonMixedUnits if they are known to differ.
 	Units []string
 	// Unmatched lists the names and patterns in Query.Nodes and Query.Exclude that match no node of
 	// the metric. A cluster sets it; storage.DB.Query does not.

@@ -222,6 +222,10 @@ func TestPage_ShowsResourceLabels(t *testing.T) {
 		f("/metric?metric=lat&by=unit", param(`lat{unit="ms"}`), param(`lat{__res_unit=""}`))
 		f("/metric?"+param(`lat{unit="ms"}`), "1 value of 1 node")
 		f("/metric?"+param(`lat{__res_unit=""}`), "1 value of 1 node")
+
+		addAt(t, cluster, `wait{__unit__="seconds"}`, "web-1", time.Now().Unix(), 1)
+		addAt(t, cluster, `wait{__unit__="milliseconds"}`, "web-1", time.Now().Unix(), 7)
+		f("/metric?"+param("wait{*}"), "different units (milliseconds, seconds)", "7 ms", "1 s")
 	})
 }
 

@@ -1,6 +1,7 @@
 package plot
 
 import (
+	"cmp"
 	"math/big"
 	"strings"
 
@@ -17,17 +18,18 @@ var (
 	termPattern     = lazy.Regexp(termExpression)
 )
 
-const termExpression = `(\d+(?:\.\d+)?)(ns|us|µs|μs|ms|min|s|m|h|d)`
+const termExpression = `(\d+(?:\.\d+)?)(\pL+)`
 
-// sizesByDimension lists the units that convert into each other, each as a multiple of the smallest.
-var sizesByDimension = []map[string]int64{
-	units.Nanoseconds,
-	{
-		"B": 1, "kB": 1e3, "KB": 1e3, "MB": 1e6, "GB": 1e9, "TB": 1e12, "PB": 1e15,
-		"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40,
-		"kBy": 1e3, "MBy": 1e6, "GBy": 1e9, "KiBy": 1 << 10, "MiBy": 1 << 20, "GiBy": 1 << 30,
-	},
+// lookupQuantityUnit returns the unit that follows a number. As in Go's durations, m means minutes.
+func lookupQuantityUnit(text string) units.Unit {
+	if text == "m" {
+		text = "min"
+	}
+	return units.Lookup(text)
 }
+
+// sizeOf returns a unit in nanoseconds or bytes, or 0 if it converts to no other.
+func sizeOf(u units.Unit) int64 { return cmp.Or(int64(u.Duration()), u.Factor) }
 
 // String returns the symbol of the unit, or "" if it is unknown.
 func (u Unit) String() string { return u.symbol }
@@ -44,8 +46,13 @@ func normaliseQuantity(text string) string {
 
 	sum := new(big.Rat)
 	for _, m := range termPattern().FindAllStringSubmatch(text, -1) {
+		nanoseconds := int64(lookupQuantityUnit(m[2]).Duration())
+		if nanoseconds == 0 {
+			return text
+		}
+
 		term, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the syntax
-		term.Mul(term, big.NewRat(units.Nanoseconds[m[2]], 1))
+		term.Mul(term, big.NewRat(nanoseconds, 1))
 		sum.Add(sum, term)
 	}
 	if text[0] == '-' {
@@ -63,20 +70,17 @@ func (u Unit) Convert(quantity string) (string, bool) {
 	if m == nil {
 		return "", false
 	}
-	if m[2] == u.symbol {
+	if units.Of("", m[2]) == u.unit {
 		return m[1], true
 	}
 
-	for _, sizes := range sizesByDimension {
-		from, to := sizes[m[2]], sizes[u.symbol]
-		if from == 0 || to == 0 || u.symbol == "m" { // a sender's m means metres
-			continue
-		}
-
-		number, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the syntax
-		number.Mul(number, big.NewRat(from, to))
-		decimals, isExact := number.FloatPrec()
-		return number.FloatString(decimals), isExact
+	from := lookupQuantityUnit(m[2])
+	if from.Dimension != u.unit.Dimension || from.Factor == 0 || u.unit.Factor == 0 {
+		return "", false
 	}
-	return "", false
+
+	number, _ := new(big.Rat).SetString(m[1]) // the pattern has checked the syntax
+	number.Mul(number, big.NewRat(sizeOf(from), sizeOf(u.unit)))
+	decimals, isExact := number.FloatPrec()
+	return number.FloatString(decimals), isExact
 }

@@ -24,6 +24,10 @@ func TestUnit_ConvertIsExact(t *testing.T) {
 	f("s", "1m30s", "90")
 	f("ms", "-1h0.5s1us", "-3600500.001")
 	f("min", "1m30s", "1.5")
+	f("millis", "2sec", "2000")
+	f("minutes", "1hr30mins", "90")
+	f("s", "1e3ms", "1")
+	f("m", "2m", "2")
 
 	f("min", "1s", "")
 	f("m", "1h", "")

@@ -62,4 +62,24 @@ func TestCheckUnits_RejectsOnlyUnitsThatAreKnownToDiffer(t *testing.T) {
 	f("lat", false, "", "ms")
 	f("lat", true, "", "ms", "s")
 	f("lat_seconds", true, "", "ms")
+	f("lat_sec", true, "", "ms")
+	f("lat", false, "us", "µs")
+	f("lat", false, "token", "{token}")
+}
+
+func TestCheckComparable_WarnsUnlessUnitsAreKnown(t *testing.T) {
+	f := func(name string, stated []string, baseName, baseStated string, wantWarnings int, isRejected bool) {
+		t.Helper()
+		warnings, err := CheckComparable(name, stated, baseName, []string{baseStated})
+		if len(warnings) != wantWarnings || (err != nil) != isRejected {
+			t.Errorf("%s %q with %s %q: %q, %v, want %d warnings and an error: %t",
+				name, stated, baseName, baseStated, warnings, err, wantWarnings, isRejected)
+		}
+	}
+	f("a_millis", []string{""}, "a_ms", "", 0, false)
+	f("a", []string{""}, "b", "", 0, false)
+	f("a_sec", []string{""}, "a_ms", "", 0, true)
+	f("a", []string{"", "ms"}, "a", "s", 0, true)
+	f("a", []string{"token"}, "a", "word", 1, false)
+	f("a", []string{""}, "a_ms", "", 1, false)
 }

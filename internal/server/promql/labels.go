@@ -155,7 +155,7 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 }
 
 func groupsByUnit(isWithoutClause bool, labelNames []string) bool {
-	return !isWithoutClause && slices.Contains(labelNames, unitLabel)
+	return !isWithoutClause && (slices.Contains(labelNames, unitLabel) || slices.Contains(labelNames, window.PrometheusUnitLabel))
 }
 
 // isMergedByEngine reports whether an aggregation outside r combines its series, whatever their units.

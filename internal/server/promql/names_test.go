@@ -86,7 +86,7 @@ func TestEval_Units(t *testing.T) {
 		`increase(lat_sum[1m])`, `increase(lat_bucket{le="1"}[1m])`, `sum by (le) (increase(lat_bucket[1m]))`,
 		`histogram_quantile(0.5, sum(rate(lat[1m])))`, `histogram_avg(sum(rate(lat[1m])))`, `sum(rate(lat[1m]))`,
 	} {
-		if _, err := s.eval(expression, instant(600)); err == nil || !strings.Contains(err.Error(), "different units (ms, s)") {
+		if _, err := s.eval(expression, instant(600)); err == nil || !strings.Contains(err.Error(), "different units (ms, s, none)") {
 			t.Errorf("%s fails with %v, want the different units", expression, err)
 		}
 	}
@@ -102,7 +102,26 @@ func TestEval_Units(t *testing.T) {
 			t.Errorf("%s fails with %v, want it rejected for its units: %t", expression, err, isRejected)
 		}
 	}
-	f(`increase(lat_sum{unit=~"ms|"}[1m]) > bool 0`, "", `{instance="n"} 1`)
+	f(`increase(lat_sum{unit=~"ms|"}[1m]) > bool 0`, "(ms, none) are not known to be equal", `{instance="n"} 1`)
+}
+
+func TestUnits_IncludeThoseOfPrometheus(t *testing.T) {
+	s := storeOf(t, `lat{__unit__="seconds"}`, `lat{__unit__="milliseconds"}`, `size{__unit__="token"}`, `size{__unit__="word"}`)
+	for expression, isRejected := range map[string]bool{
+		`histogram_quantile(0.5, sum(rate(lat[1m])))`:                          true,
+		`histogram_quantile(0.5, sum(rate(lat{__unit__="milliseconds"}[1m])))`: false,
+		`histogram_quantile(0.5, sum by (__unit__) (rate(lat[1m])))`:           false,
+		`max by (__unit__) (histogram_quantile(0.5, rate(lat[1m])))`:           false,
+	} {
+		if _, err := s.eval(expression, instant(600)); (err != nil) != isRejected {
+			t.Errorf("%s fails with %v, want it rejected: %t", expression, err, isRejected)
+		}
+	}
+
+	result, err := s.eval(`histogram_quantile(0.5, sum(rate(size[1m])))`, instant(600))
+	if err != nil || !strings.Contains(fmt.Sprint(result.Warnings), "(token, word) are not known to be equal") {
+		t.Errorf("the merge of unknown units gives %+v, %v, want a warning", result, err)
+	}
 }
 
 // sourceDuringDelete has the name x, with a delete in progress, and lists x_count if it may omit x.

@@ -180,8 +180,11 @@ func (s *scan) fetch() error {
 	if !s.needsOneUnit {
 		units = a.Units
 	}
-	if err := plot.CheckUnits(r.name, units); err != nil && s.readsValues() {
-		return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
+	if s.readsValues() {
+		if err := plot.CheckUnits(r.name, units); err != nil {
+			return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
+		}
+		s.Warnings = lists.AppendMissing(s.Warnings, plot.UnitWarnings(r.name, units)...)
 	}
 	s.setWindows(a.Windows, last.Spans)
 	isFull := len(q.Query.GroupBy) == 0 && !q.Query.ByNode && len(last.Windows) == len(last.Spans) &&

@@ -30,30 +30,34 @@ type examination struct {
 // one metric.
 func (e examiner) examineAll(ctx context.Context, selectors []window.Selector) ([]examination, error) {
 	bySelector := make([][]examination, len(selectors))
-	err := ReadEach(ctx, e.source, len(selectors), func(ctx context.Context, i int) error {
-		whole, err := e.examineOrSkip(ctx, selectors[i])
-		mixed, isMixed := errors.AsType[mixedUnitsError](err)
-		if !isMixed {
-			bySelector[i] = []examination{whole}
-			return err
-		}
-
-		// Together, a shift of traffic between the units would look like a change.
-		bySelector[i] = nil
-		for _, unit := range mixed.units {
-			selector, err := narrowSelector(selectors[i], window.Label{Name: window.UnitLabel, Value: unit})
-			if err != nil {
-				return err
-			}
-			x, err := e.examineOrSkip(ctx, selector)
-			if err != nil {
-				return err
-			}
-			bySelector[i] = append(bySelector[i], x)
-		}
-		return nil
+	err := ReadEach(ctx, e.source, len(selectors), func(ctx context.Context, i int) (err error) {
+		bySelector[i], err = e.examineByUnit(ctx, selectors[i], window.UnitLabel, window.PrometheusUnitLabel)
+		return err
 	})
 	return slices.Concat(bySelector...), err
+}
+
+// examineByUnit examines a selector, and divides it by one label after the other while its units are mixed. Together,
+// a shift of traffic between the units would look like a change.
+func (e examiner) examineByUnit(ctx context.Context, selector window.Selector, labels ...string) (all []examination, _ error) {
+	whole, err := e.examineOrSkip(ctx, selector)
+	mixed, isMixed := errors.AsType[mixedUnitsError](err)
+	if !isMixed || len(labels) == 0 {
+		return []examination{whole}, err
+	}
+
+	for _, unit := range lists.SortedSet(append(mixed.units, "")) {
+		part, err := narrowSelector(selector, window.Label{Name: labels[0], Value: unit})
+		if err != nil {
+			return nil, err
+		}
+		found, err := e.examineByUnit(ctx, part, labels[1:]...)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, found...)
+	}
+	return all, nil
 }
 
 func narrowSelector(selector window.Selector, labels ...window.Label) (window.Selector, error) {

@@ -39,9 +39,9 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 	}
 
 	e, err := explain.Explain(ctx, q.Query, base, current)
-	if err == nil {
-		err = checkUnits(e)
-	}
+	name := e.Current.Metric.Name()
+	unitWarnings, unitErr := plot.CheckComparable(name, e.AllUnits, e.Base.Metric.Name(), e.AllUnits)
+	err = cmp.Or(err, plot.CheckUnits(name, e.AllUnits), unitErr)
 
 	// Labels that differ between two selections have not been replaced.
 	isSameSelection := q.BaseMetric == "" && len(q.BaseNodes) == 0
@@ -50,21 +50,12 @@ func Explain(ctx context.Context, source Source, q window.ExplainQuery, now time
 	}
 
 	e.MissingClusters = source.Notices().MissingClusters
-	e.Warnings = slices.Concat(e.Warnings, warnings, plot.UnitWarnings(q.Metric.Name(), e.AllUnits))
+	e.Warnings = slices.Concat(e.Warnings, warnings, plot.UnitWarnings(name, e.AllUnits), unitWarnings)
 
 	if shared := base.Span.Intersect(current.Span); !shared.Empty() && isSameSelection {
 		e.Warnings = append(e.Warnings, fmt.Sprintf("both windows contain %v, which makes any change look smaller", shared))
 	}
 	return e, err
-}
-
-// checkUnits rejects an explanation whose values differ in their unit, within a window or between the two.
-func checkUnits(e window.Explanation) error {
-	current, base := e.Current.Metric, e.Base.Metric
-	return cmp.Or(
-		plot.CheckUnits(current.Name(), e.AllUnits),
-		plot.CheckComparable(plot.CommonUnit(current.Name(), e.AllUnits), plot.CommonUnit(base.Name(), e.AllUnits)),
-	)
 }
 
 // readComparedWindows reads the series of both windows of a valid query, and their distinct warnings.

@@ -69,7 +69,7 @@ func TestImports_StayInTheirPackages(t *testing.T) {
 	}
 	allowedInPlot := []string{
 		module + "window", module + "window/sketch", module + "internal/render/display", module + "internal/base/lazy",
-		module + "internal/base/units",
+		module + "internal/base/lists", module + "internal/base/units",
 		"github.com/guptarohit/asciigraph",
 	}
 	for _, i := range deps(t, "./internal/render/plot")["internal/render/plot"] {

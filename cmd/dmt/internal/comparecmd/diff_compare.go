@@ -6,6 +6,7 @@ import (
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -99,17 +100,19 @@ func (c *diffResult) compare() error {
 
 // compareGroup fills in the unit and the quantiles of g.
 func (c *diffResult) compareGroup(g *diffGroup) error {
-	currentUnit := plot.CommonUnit(c.current.result.Metric.Name(), g.current.Units)
-	baseUnit := plot.CommonUnit(c.base.result.Metric.Name(), g.base.Units)
-	if err := plot.CheckComparable(currentUnit, baseUnit); err != nil {
+	name, baseName := c.current.result.Metric.Name(), c.base.result.Metric.Name()
+	warnings, err := plot.CheckComparable(name, g.current.Units, baseName, g.base.Units)
+	if err != nil {
 		return err
 	}
+	c.current.result.Warnings = lists.AppendMissing(c.current.result.Warnings, warnings...)
 
-	// If only one of two sides with values has a unit, that of the difference is unknown.
+	// The difference has a unit only if both sides with values have the same.
+	currentUnit, baseUnit := plot.CommonUnit(name, g.current.Units), plot.CommonUnit(baseName, g.base.Units)
 	switch {
 	case g.current.Count == 0:
 		g.unit = baseUnit
-	case g.base.Count == 0 || baseUnit.IsKnown():
+	case g.base.Count == 0 || baseUnit == currentUnit:
 		g.unit = currentUnit
 	}
 

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // These are the well-known names of the time, node and value columns. The first name of each list
@@ -48,7 +50,7 @@ type columnIndexes struct {
 	// if the file has one column per node, Row.NodeWithUnit by column
 	nodeWithUnitByColumn map[int]string
 	// if the file has one column per node, the unit that each column's name states
-	unitByColumn []unitFromName
+	unitByColumn []units.Mention
 }
 
 var noColumns = columnIndexes{timeColumn: -1, nodeColumn: -1, valueColumn: -1, countColumn: -1}

@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/flagerr"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -230,7 +231,7 @@ func (l *columnLayout) hasAverages() bool {
 	if l.valueColumn < 0 || l.columnNames == nil {
 		return false
 	}
-	return slices.ContainsFunc(splitWords(l.columnNames[l.valueColumn]), func(word string) bool {
+	return slices.ContainsFunc(units.SplitWords(l.columnNames[l.valueColumn]), func(word string) bool {
 		return slices.Contains([]string{"average", "avg", "mean", "median"}, strings.ToLower(word))
 	})
 }

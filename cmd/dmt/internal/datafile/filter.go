@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // rowFilter applies --where, and detects files that would mix different quantities, such as latency
@@ -147,7 +148,7 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 	}
 	// A doubtful column such as "type" matters only if the value column has a generic name such as
 	// "value".
-	generic := genericValueNamePattern().MatchString(strings.Join(splitWords(value), " "))
+	generic := genericValueNamePattern().MatchString(strings.Join(units.SplitWords(value), " "))
 	confidences := make([]quantityColumnLikelihood, len(f.columnNames))
 	for i, name := range f.columnNames {
 		if !f.isNestedKey[name] {

@@ -24,6 +24,7 @@ type columnLayout struct {
 	// conversion from each column's unit to the unit in which values are ingested
 	unitConversionByColumn []unitConversion
 	hasUnit                bool // the header or --unit states the unit of the values
+	guessesUnit            bool // see File.Unit
 	// a row with the unit of each column is expected next, so unitConversionByColumn is not set yet
 	isAwaitingUnitsRow bool
 }
@@ -206,7 +207,7 @@ func (f *fileFormat) describeTime() string {
 	for _, i := range f.extraTimeColumns {
 		text += " and " + f.quoteName(i)
 	}
-	if unit := f.timeParser.unitOfRelativeTimes.symbol; unit != "" {
+	if unit := f.timeParser.unitOfRelativeTimes.Code; unit != "" {
 		return text + " (" + unit + " after --at)"
 	}
 	if f.timeParser.seenFormats == nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // columnGuesser identifies the time, node and value columns by their content, when their names are
@@ -265,8 +266,8 @@ func (g *columnGuesser) guessValueColumn() error {
 // column than the recognised one. For example, a file may have the columns "elapsed" and "bytes",
 // while the metric is response_bytes.
 func (g *columnGuesser) checkValueColumnFitsMetric() error {
-	if g.ValueColumn != "" || canonicalName(g.columnName(g.valueColumn)) == valueNames[0] || lookupUnit(unitInName(g.metricName()).knownUnit).dimension == dimensionDuration ||
-		slices.ContainsFunc(splitWords(g.metricName()), func(word string) bool { return isValueName(word) || isDurationWord(word) }) {
+	if g.ValueColumn != "" || canonicalName(g.columnName(g.valueColumn)) == valueNames[0] || units.OfWord(unitInName(g.metricName()).Known).Dimension == units.Time ||
+		slices.ContainsFunc(units.SplitWords(g.metricName()), func(word string) bool { return isValueName(word) || units.IsDurationWord(word) }) {
 		return nil
 	}
 	if others := g.unassignedColumns(false, func(i int) bool {
@@ -279,23 +280,23 @@ func (g *columnGuesser) checkValueColumnFitsMetric() error {
 
 // checkGuessedValue returns an error if the only numeric column is unlikely to hold the values.
 func (g *columnGuesser) checkGuessedValue() error {
-	have := lookupUnit(unitInName(g.columnName(g.valueColumn)).knownUnit).dimension
-	want := lookupUnit(unitInName(g.metricName()).knownUnit).dimension
+	have := units.OfWord(unitInName(g.columnName(g.valueColumn)).Known).Dimension
+	want := units.OfWord(unitInName(g.metricName()).Known).Dimension
 	candidates, objection := g.otherValueCandidates(), ""
 	switch {
-	case g.matchesMetricName(g.valueColumn) && (want != dimensionDuration || !g.isIdentifierColumn(g.valueColumn)):
+	case g.matchesMetricName(g.valueColumn) && (want != units.Time || !g.isIdentifierColumn(g.valueColumn)):
 		return nil
-	case have != dimensionSize && g.isExtraTimestampColumn(g.valueColumn):
+	case have != units.Size && g.isExtraTimestampColumn(g.valueColumn):
 		objection = "looks like another time"
-	case have == dimensionSize && want == dimensionDuration, have == dimensionDuration && want == dimensionSize:
+	case have == units.Size && want == units.Time, have == units.Time && want == units.Size:
 		objection = "does not have the unit of the metric"
 	// The column has a unit, or a name that is typical of values. If the metric is a duration, a
 	// one-letter name is not enough: "v" may mean "version".
-	case have != noDimension, isValueName(g.columnName(g.valueColumn)) && (len(g.columnName(g.valueColumn)) > 1 || want != dimensionDuration):
+	case have != units.Unknown, isValueName(g.columnName(g.valueColumn)) && (len(g.columnName(g.valueColumn)) > 1 || want != units.Time):
 		return nil
 	case g.isIdentifierColumn(g.valueColumn):
 		objection = "looks like an ID or a code"
-	case len(candidates) > 0 && want == dimensionDuration, slices.ContainsFunc(candidates, func(i int) bool {
+	case len(candidates) > 0 && want == units.Time, slices.ContainsFunc(candidates, func(i int) bool {
 		return g.matchesMetricName(i) || isValueName(lastKeyPathPart(g.columnName(i)))
 	}):
 		objection = "may not be the measurement"
@@ -320,12 +321,12 @@ func isValueName(name string) bool {
 // JSON keys, and columns that are not plain numbers, such as cells with a unit.
 func (g *columnGuesser) otherValueCandidates() []int {
 	suggestsValue := func(name string) bool {
-		return unitInName(name).knownUnit != "" || slices.Contains(valueNames, nameWithoutUnitOrZone(name))
+		return unitInName(name).Known != "" || slices.Contains(valueNames, nameWithoutUnitOrZone(name))
 	}
 	return append(
 		g.unassignedColumns(false, func(i int) bool {
 			return g.columnKinds[i] == kindNumberWithUnit && !hasIdentifierName(g.columnName(i)) ||
-				!g.isNumberColumn(i) && g.columnKinds[i] != kindDate && lookupUnit(unitInName(g.columnName(i)).knownUnit).dimension == dimensionDuration && len(splitWords(g.columnName(i))) > 1
+				!g.isNumberColumn(i) && g.columnKinds[i] != kindDate && units.OfWord(unitInName(g.columnName(i)).Known).Dimension == units.Time && len(units.SplitWords(g.columnName(i))) > 1
 		}),
 		g.unassignedColumns(true, func(i int) bool {
 			return g.columnKinds[i] != kindText && g.columnKinds[i] != kindDate && suggestsValue(lastKeyPathPart(g.columnName(i)))
@@ -335,7 +336,7 @@ func (g *columnGuesser) otherValueCandidates() []int {
 // matchesMetricName reports whether every word in the name of column i also occurs in the metric
 // name.
 func (g *columnGuesser) matchesMetricName(i int) bool {
-	metric, words := splitWords(strings.ToLower(g.metricName())), splitWords(g.columnName(i))
+	metric, words := units.SplitWords(strings.ToLower(g.metricName())), units.SplitWords(g.columnName(i))
 	return len(words) > 0 && !slices.ContainsFunc(words, func(word string) bool { return !slices.Contains(metric, strings.ToLower(word)) })
 }
 
@@ -350,7 +351,7 @@ var (
 )
 
 func hasIdentifierName(name string) bool {
-	words := splitWords(name)
+	words := units.SplitWords(name)
 	return identifierNamePattern().MatchString(canonicalName(name)) || slices.Contains(identifierWords, strings.ToLower(words[len(words)-1]))
 }
 

@@ -455,7 +455,7 @@ func (l *columnLayout) isUnitsRow(cells []string) bool {
 	}
 	if slices.ContainsFunc(cells, func(cell string) bool { return l.isNameOfColumn(l.timeColumn, cell) }) &&
 		slices.ContainsFunc(cells, func(cell string) bool {
-			return !l.isNameOfColumn(l.timeColumn, cell) && parseUnitsRowCell(cell).unrecognisedText != ""
+			return !l.isNameOfColumn(l.timeColumn, cell) && parseUnitsRowCell(cell).Unrecognised != ""
 		}) {
 		return false // the row repeats the name of the time column, so it is a second header and not a row of units
 	}

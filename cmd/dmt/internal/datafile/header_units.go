@@ -8,146 +8,92 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
-
-// unitFromName is the unit found in the name of a column or metric. At most one field is set.
-type unitFromName struct {
-	knownUnit        string
-	ambiguousWord    string // a word that may or may not be a unit, such as "min" in rtt_min
-	unrecognisedText string // bracketed text that is not a known unit, or a unit in the middle of the name
-}
 
 var bracketedTextPattern = lazy.Regexp(`[(\[（［]([^()\[\]（）［］]*)[)\]）］]`)
 
 // unitInName extracts the unit from a name such as latency_ms, durationMs, "Duration (min)" or
 // "Time [ms/op]". A rate such as "Wind (m/s)" or requests_per_second has no known unit.
-func unitInName(name string) (found unitFromName) {
+func unitInName(name string) (found units.Mention) {
 	outside := bracketedTextPattern().ReplaceAllString(name, " ")
 	for _, m := range bracketedTextPattern().FindAllStringSubmatch(name, 4) {
 		found = unitFromBracketedText(strings.TrimSpace(m[1]))
 		if slices.Contains([]string{"min", "hour", "day", "week"}, strings.ToLower(strings.Trim(m[1], " ."))) && !longDurationPattern().MatchString(outside) {
 			// In "RTT (min)" or "Latency (day)", the bracketed word is probably not a unit.
-			found = unitFromName{ambiguousWord: found.knownUnit}
+			found = units.Mention{Ambiguous: found.Known}
 		}
-		if found.knownUnit != "" {
+		if found.Known != "" {
 			return found
 		}
 	}
-	inWords := unitFromNameWords(outside)
-	if inWords.knownUnit != "" || found == (unitFromName{}) || inWords.ambiguousWord != "" && found.ambiguousWord == "" {
+	inWords := units.InName(outside)
+	if inWords.Known != "" || found == (units.Mention{}) || inWords.Ambiguous != "" && found.Ambiguous == "" {
 		return inWords
 	}
 	return found
 }
 
 var (
-	// statisticWordPattern matches words that name an aggregation, such as max or p99.
-	statisticWordPattern = lazy.Regexp(`(?i)^(max|maximum|avg|average|mean|median|sum|total|p\d+)$`)
 	// longDurationPattern matches the names of quantities that are plausibly measured in minutes or
 	// longer units.
 	longDurationPattern = lazy.Regexp(`(?i)^\W*(time|t|zeit)\W*$|duration|dauer|elapsed|runtime|uptime|downtime|\bage\b|wait`)
 	// shortDurationPattern matches the names of quantities that are too short to be measured in
 	// minutes.
 	shortDurationPattern = lazy.Regexp(`(?i)(^|[^a-z])(rtt|ping|jitter)`)
-	// attachedUnitPattern matches a unit attached directly to a duration word, as in durationms or
-	// RTTMs. Other words are not split, so that "CPUs" does not yield "us".
-	attachedUnitPattern = lazy.Regexp(`(?i)(duration|latency|time|elapsed|rtt|delay|p\d\d+)(ms|us|ns|secs?|seconds|millis)$`)
-	// periodWords are words that introduce a period of time in a column name. In
-	// latency_business_hours, "business" shows that "hours" is not the unit.
-	periodWords = strings.Fields("all last past by business office working work peak off after two three four seven thirty")
 )
 
-func unitFromBracketedText(text string) unitFromName {
+func unitFromBracketedText(text string) units.Mention {
 	if above, below, isRate := strings.Cut(strings.Replace(text, " per ", "/", 1), "/"); isRate && !isDigits(above) {
 		if above = strings.TrimSpace(above); isUnit(above) && len(above) > 1 && !isUnit(strings.TrimSpace(below)) {
 			// the text is a cost per operation, such as ms/op, so the values have the unit before
 			// the slash
-			return unitFromName{knownUnit: above}
+			return units.Mention{Known: above}
 		}
-		return unitFromName{}
+		return units.Mention{}
 	}
 	words := strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(" ,;.:_", r) })
-	words = slices.DeleteFunc(words, func(word string) bool { return word == "in" || statisticWordPattern().MatchString(word) })
+	words = slices.DeleteFunc(words, func(word string) bool { return word == "in" || units.StatisticPattern().MatchString(word) })
 	for i, word := range slices.Backward(words) {
 		switch {
 		case isUnit(word) && i > 0 && strings.EqualFold(words[i-1], "per"):
-			return unitFromName{unrecognisedText: text}
-		case isTypicalValueUnit(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
+			return units.Mention{Unrecognised: text}
+		case units.IsTypical(word) && i > 0 && strings.Trim(words[i-1], "0123456789/×x*") == "":
 			// "(10 ms)" may be the sampling interval, and not the unit of the values
-			return unitFromName{ambiguousWord: text}
-		case isTypicalValueUnit(word), isUnit(word) && len(words) == 1:
-			return unitFromName{knownUnit: word}
+			return units.Mention{Ambiguous: text}
+		case units.IsTypical(word), isUnit(word) && len(words) == 1:
+			return units.Mention{Known: word}
 		}
 	}
 	if len(words) == 0 {
-		return unitFromName{}
+		return units.Mention{}
 	}
-	return unitFromName{unrecognisedText: text}
-}
-
-func unitFromNameWords(name string) (found unitFromName) {
-	words := splitWords(strings.ReplaceAll(attachedUnitPattern().ReplaceAllString(name, "$1 $2"), "/", " slash "))
-	for n := len(words); n > 1 && (statisticWordPattern().MatchString(words[n-1]) || words[n-1] == "min" && isTypicalValueUnit(words[n-2])); n-- {
-		words = words[:n-1] // drop a trailing statistic, as in latency_ms_p99
-	}
-	word := func(i int) string {
-		if i < 0 || i >= len(words) {
-			return ""
-		}
-		return strings.ToLower(words[i])
-	}
-	for i, unit := range slices.Backward(words) {
-		u, before, after := lookupUnit(unit), word(i-1), word(i+1)
-		spelledOut := len(unit) > 3 && (strings.HasSuffix(word(i), "s") || strings.HasSuffix(word(i), "sec") || strings.HasSuffix(word(i), "en")) || word(i) == "hrs"
-		switch {
-		case u.dimension == noDimension:
-		case before == "per", before == "slash" && u.decimalExponent == 0 && !isDurationWord(word(i-2)):
-			// The name is a rate such as Pages/sec, which has no known unit. "Latency / s" is not a
-			// rate, because a latency is a duration.
-			return unitFromName{}
-		case after == "" && (isTypicalValueUnit(unit) || u.dimension >= dimensionTemperature):
-			return unitFromName{knownUnit: unit}
-		case !u.dimension.isTime() || isDigits(before) || slices.Contains(periodWords, before):
-		case after == "" && (spelledOut || before == "in"), i == 0 && spelledOut, (after == "per" || after == "slash") && len(unit) > 1:
-			// the word is clearly the unit, as in the names age_days, hours_worked and ns/op
-			return unitFromName{knownUnit: unit}
-		case after == "" && u.dimension == dimensionDuration:
-			return unitFromName{ambiguousWord: unit}
-		case spelledOut || word(i) == "ms" || word(i) == "ns":
-			// a unit in the middle of a name, as in cpu_ns_default, may not apply to the values
-			found = unitFromName{unrecognisedText: unit}
-		}
-	}
-	return found
-}
-
-func isDurationWord(word string) bool {
-	return slices.Contains([]string{"t", "time", "latency", "duration", "elapsed", "delay", "rtt"}, word)
+	return units.Mention{Unrecognised: text}
 }
 
 // parseUnitsRowCell parses a cell of the row of units below the header.
-func parseUnitsRowCell(cell string) unitFromName {
+func parseUnitsRowCell(cell string) units.Mention {
 	if cell = strings.Trim(cell, " ()[]"); cell == "" {
-		return unitFromName{}
+		return units.Mention{}
 	}
 	return unitFromBracketedText(cell)
 }
 
 // headerUnit returns the unit that the header states for column i. A row of units takes precedence
 // over the column name.
-func (l *columnLayout) headerUnit(i int) unitFromName {
+func (l *columnLayout) headerUnit(i int) units.Mention {
 	if l.columnNames == nil {
-		return unitFromName{}
+		return units.Mention{}
 	}
 	stated := unitInName(l.columnNames[i])
 	if l.nodeByColumn != nil {
 		stated = l.unitByColumn[i]
-	} else if strings.EqualFold(stated.knownUnit+stated.ambiguousWord, "min") && l.isMinimumRatherThanMinutes(l.columnNames[i]) {
-		stated = unitFromName{}
+	} else if strings.EqualFold(stated.Known+stated.Ambiguous, "min") && l.isMinimumRatherThanMinutes(l.columnNames[i]) {
+		stated = units.Mention{}
 	}
 	if l.unitsRow != nil {
-		if below := parseUnitsRowCell(l.unitsRow[i]); below.knownUnit != "" || stated.knownUnit == "" && below != (unitFromName{}) {
+		if below := parseUnitsRowCell(l.unitsRow[i]); below.Known != "" || stated.Known == "" && below != (units.Mention{}) {
 			return below
 		}
 	}
@@ -161,7 +107,7 @@ func (l *columnLayout) isMinimumRatherThanMinutes(name string) bool {
 	at := strings.LastIndex(name, "min")
 	return at >= 0 && slices.ContainsFunc(l.columnNames, func(other string) bool {
 		rest, ok := strings.CutPrefix(strings.ToLower(other), name[:at])
-		return ok && statisticWordPattern().MatchString(strings.TrimSuffix(rest, name[at+len("min"):]))
+		return ok && units.StatisticPattern().MatchString(strings.TrimSuffix(rest, name[at+len("min"):]))
 	})
 }
 
@@ -169,35 +115,35 @@ func (l *columnLayout) isMinimumRatherThanMinutes(name string) bool {
 // or "". It returns an error if the header is ambiguous and a wrong guess would change the values.
 func (f *fileFormat) columnUnit(i int) (string, error) {
 	stated, flag := f.headerUnit(i), f.options.Unit
-	wanted := lookupUnit(unitInName(f.options.metricName()).knownUnit)
+	wanted := units.OfWord(unitInName(f.options.metricName()).Known)
 	switch {
 	case flag == noUnit:
 		return "", nil
 	case flag != "" && f.nodeByColumn != nil:
-		return cmp.Or(stated.knownUnit, flag), nil
+		return cmp.Or(stated.Known, flag), nil
 	case flag != "":
-		if stated.knownUnit != "" && lookupUnit(stated.knownUnit) != lookupUnit(flag) {
-			f.warnf("--unit %s overrides the %s that the header states for %s", flag, stated.knownUnit, f.describeColumn(i))
+		if stated.Known != "" && units.OfWord(stated.Known) != units.OfWord(flag) {
+			f.warnf("--unit %s overrides the %s that the header states for %s", flag, stated.Known, f.describeColumn(i))
 		}
 		return flag, nil
-	case wanted.dimension != noDimension && lookupUnit(stated.ambiguousWord+stated.unrecognisedText) == wanted:
+	case wanted.Dimension != units.Unknown && units.OfWord(stated.Ambiguous+stated.Unrecognised) == wanted:
 		// The header's word may or may not be a unit, but it equals the metric's unit. Either way,
 		// the values need no conversion.
 		return "", nil
-	case strings.EqualFold(stated.ambiguousWord, "min") && wanted.decimalExponent < 0 && shortDurationPattern().MatchString(f.columnNames[i]):
+	case strings.EqualFold(stated.Ambiguous, "min") && wanted.Exponent < 0 && shortDurationPattern().MatchString(f.columnNames[i]):
 		// The word means the minimum.
-	case stated.ambiguousWord != "" && wanted.dimension == dimensionDuration:
+	case stated.Ambiguous != "" && wanted.Dimension == units.Time:
 		unit := "UNIT"
-		if isUnit(stated.ambiguousWord) {
-			unit = stated.ambiguousWord
+		if isUnit(stated.Ambiguous) {
+			unit = stated.Ambiguous
 		}
 		return "", ambiguousFormatErrorf("%.40q in the header of %s may or may not be the unit: use --unit %s, or --unit none to ingest the numbers unchanged",
-			stated.ambiguousWord, f.describeColumn(i), unit)
-	case stated.unrecognisedText != "" && wanted.dimension != noDimension:
+			stated.Ambiguous, f.describeColumn(i), unit)
+	case stated.Unrecognised != "" && wanted.Dimension != units.Unknown:
 		f.doubtf("%.40q in the header of %s is not a known unit: state the unit with --unit, or add --unit none to ingest the numbers unchanged",
-			stated.unrecognisedText, f.describeColumn(i))
+			stated.Unrecognised, f.describeColumn(i))
 	}
-	return stated.knownUnit, nil
+	return stated.Known, nil
 }
 
 // firstUnitOfValueColumns returns the unit of the first value column that has a unit, or "".
@@ -339,17 +285,17 @@ func (r *Reader) handleUnknownUnit(cell string) error {
 // doubtUnknownUnits raises a doubt if the column of units has several unknown ones, or one for a metric in a unit of
 // time. Beside a unit in the header or --unit, the column is about something else, such as departments.
 func (r *Reader) doubtUnknownUnits(f *fileFormat) {
-	units := r.unknownUnits
-	isDuration := lookupUnit(f.numberParser.targetUnit).dimension == dimensionDuration
-	if len(units) == 0 || len(units) == 1 && !isDuration || f.hasUnit || f.options.Unit != "" {
+	unknown := r.unknownUnits
+	isDuration := units.OfWord(f.numberParser.targetUnit).Dimension == units.Time
+	if len(unknown) == 0 || len(unknown) == 1 && !isDuration || f.hasUnit || f.options.Unit != "" {
 		return
 	}
 
 	advice := "state the unit with --unit, or add --unit none to ingest the numbers unchanged"
-	if len(units) > 1 && f.unitColumn >= 0 {
+	if len(unknown) > 1 && f.unitColumn >= 0 {
 		column := columnNameOrNumber(f.columnNames, f.unitColumn)
 		advice = fmt.Sprintf("choose one, as with --where %s, keep them apart with --label-column %s, or add --unit none to mix the numbers",
-			shell.Quote(column+"="+intake.Shorten(units[0], maxKeyPathBytes)), shell.Quote(column))
+			shell.Quote(column+"="+intake.Shorten(unknown[0], maxKeyPathBytes)), shell.Quote(column))
 	}
-	f.doubtf("the column of units has %s, which cannot be converted: %s", quoteList(units), advice)
+	f.doubtf("the column of units has %s, which cannot be converted: %s", quoteList(unknown), advice)
 }

@@ -11,7 +11,9 @@ import (
 
 	"golang.org/x/text/encoding/charmap"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // inferCellFormats infers from the sample how times and numbers are written, and checks the
@@ -137,8 +139,9 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 	if f.formatOfOriginalFile != nil {
 		f.numberParser.cellUnit = f.formatOfOriginalFile.cellUnit
 	}
+	isNameWithUnit := isUnit(unitInName(f.options.metricName()).Known)
 	if isUnit(f.options.Unit) {
-		if bare == 0 && numbers > 0 && f.formatOfOriginalFile == nil {
+		if bare == 0 && numbers > 0 && f.formatOfOriginalFile == nil && isNameWithUnit {
 			f.warnf("--unit has no effect: each value has its own unit")
 		}
 		// with --unit, a number without its own unit is valid even if most cells have one
@@ -155,26 +158,26 @@ func (f *fileFormat) inferUnits(data []sampleRow) error {
 	if err := f.numberParser.chooseTargetUnit(stated, f.options.metricName()); err != nil {
 		return err
 	}
-	f.checkTargetUnit(source, stated == "" && len(inUnit) > 1)
+	f.checkTargetUnit(source)
 	f.hasUnit = stated != ""
-	return f.setUnitConversions(f.hasUnit && lookupUnit(stated).dimension == dimensionDuration)
+	f.guessesUnit = !f.hasUnit && !isNameWithUnit && f.formatOfOriginalFile == nil &&
+		units.OfWord(source).Dimension == units.Time && units.Differ(lists.Map(slices.Collect(maps.Keys(inUnit)), units.OfWord)...)
+	return f.setUnitConversions(f.hasUnit && units.OfWord(stated).Dimension == units.Time)
 }
 
 // checkTargetUnit raises a doubt if the metric name is unclear about the unit of the values, or
 // contradicts it.
-func (f *fileFormat) checkTargetUnit(source string, cellsDiffer bool) {
+func (f *fileFormat) checkTargetUnit(source string) {
 	inMetric := unitInName(f.options.metricName())
-	have, want := lookupUnit(source), lookupUnit(inMetric.knownUnit)
-	switch possibleUnit := inMetric.ambiguousWord + inMetric.unrecognisedText; {
+	have, want := units.OfWord(source), units.OfWord(inMetric.Known)
+	switch possibleUnit := inMetric.Ambiguous + inMetric.Unrecognised; {
 	case strings.EqualFold(possibleUnit, "min") && shortDurationPattern().MatchString(f.options.metricName()): // the minimum
-	case possibleUnit != "" && have.dimension == dimensionDuration && have != lookupUnit(possibleUnit) && f.options.Unit != noUnit:
+	case possibleUnit != "" && have.Dimension == units.Time && have != units.OfWord(possibleUnit) && f.options.Unit != noUnit:
 		f.doubtf("%q in the name of the metric may or may not be a unit, and the values are in %s: "+
 			"end the name in a unit such as _ms or _minutes, or use --unit none to keep them so", possibleUnit, source)
-	case have.dimension == dimensionSize && want.dimension == dimensionDuration, have.dimension == dimensionDuration && want.dimension == dimensionSize:
+	case have.Dimension == units.Size && want.Dimension == units.Time, have.Dimension == units.Time && want.Dimension == units.Size:
 		f.doubtf("the values are in %s, but the name of the metric states %s: choose another --value-column or --metric, "+
-			"or add --unit none to ignore the unit of a header", source, inMetric.knownUnit)
-	case cellsDiffer && have.dimension == dimensionDuration && want.dimension == noDimension:
-		f.warnf("values are ingested in %s, the most frequent unit in the file. Another file may differ: end the name of the metric in a unit such as _ms", source)
+			"or add --unit none to ignore the unit of a header", source, inMetric.Known)
 	}
 }
 
@@ -202,13 +205,13 @@ func (l *columnLayout) headerZone() string {
 // column.
 func (f *fileFormat) applyTimeColumnZoneAndUnit() {
 	f.timeParser.setZone(f.options.Location, f.headerZone())
-	f.timeParser.headerUnit = unit{}
+	f.timeParser.headerUnit = units.Unit{}
 	if f.timeColumn >= 0 && f.columnNames != nil {
-		stated := unitInName(f.columnNames[f.timeColumn]).knownUnit
+		stated := unitInName(f.columnNames[f.timeColumn]).Known
 		if f.unitsRow != nil {
-			stated = cmp.Or(parseUnitsRowCell(f.unitsRow[f.timeColumn]).knownUnit, stated)
+			stated = cmp.Or(parseUnitsRowCell(f.unitsRow[f.timeColumn]).Known, stated)
 		}
-		f.timeParser.headerUnit = lookupUnit(stated)
+		f.timeParser.headerUnit = units.OfWord(stated)
 	}
 }
 
@@ -222,7 +225,7 @@ func (f *fileFormat) inferTimeFormat(data []sampleRow, labels []labelColumn) err
 		return err
 	}
 	if f.formatOfOriginalFile != nil && f.formatOfOriginalFile.flagValues != nil {
-		f.timeParser.unitOfRelativeTimes = lookupUnit(f.formatOfOriginalFile.unitOfRelativeTimes)
+		f.timeParser.unitOfRelativeTimes = units.OfWord(f.formatOfOriginalFile.unitOfRelativeTimes)
 	} else if first := f.firstRowWithTime(data); first != nil {
 		if err := cmp.Or(f.checkDateColumn(first), f.detectRelativeTimes(first)); err != nil {
 			return err
@@ -286,11 +289,11 @@ func (f *fileFormat) detectRelativeTimes(first *sampleRow) error {
 	}
 	text := f.timeText(first.cells)
 	trial := f.timeParser
-	trial.unitOfRelativeTimes = cmp.Or(lookupUnit(f.options.TimeFormat), f.timeParser.headerUnit)
-	if _, isInterval := parseElapsed(text); isInterval && trial.unitOfRelativeTimes.dimension != dimensionDuration {
-		trial.unitOfRelativeTimes = unitBySpelling["s"]
+	trial.unitOfRelativeTimes = cmp.Or(units.OfWord(f.options.TimeFormat), f.timeParser.headerUnit)
+	if _, isInterval := parseElapsed(text); isInterval && trial.unitOfRelativeTimes.Dimension != units.Time {
+		trial.unitOfRelativeTimes = units.OfWord("s")
 	}
-	if trial.unitOfRelativeTimes.dimension != dimensionDuration {
+	if trial.unitOfRelativeTimes.Dimension != units.Time {
 		if classifyCell(text) == kindNumber {
 			return &AmbiguousError{first.lineNumber, fmt.Sprintf("time %.40s is an offset from --at in an unknown unit: use --time-format s, ms, us or ns", text)}
 		}
@@ -352,7 +355,7 @@ func (f *fileFormat) checkZoneAndAMPMColumns(data []sampleRow, labels []labelCol
 // wouldSuffixChangeTime reports whether appending AM, PM or a time zone to a timestamp changes the
 // instant that it denotes. It returns false if the timestamp already has a zone.
 func (p *timeParser) wouldSuffixChangeTime(text, suffix string) bool {
-	if p.unitOfRelativeTimes.dimension == dimensionDuration {
+	if p.unitOfRelativeTimes.Dimension == units.Time {
 		alone, _ := parseElapsed(text) // 0 for an invalid time, whose row is rejected later
 		joined, ok := parseElapsed(text + " " + suffix)
 		return ok && joined != alone

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // maxIntervalBytes is the longest text that parseInterval accepts.
@@ -35,12 +36,12 @@ func parseInterval(s string) (seconds float64, ok bool) {
 	}
 	sum, parts := new(big.Rat), 0
 	for m := intervalPartPattern().FindStringSubmatch(s); m != nil; m = intervalPartPattern().FindStringSubmatch(s) {
-		u := lookupUnit(m[3])
+		u := units.OfWord(m[3])
 		// "m" means minutes only next to other parts; 250m alone may be metres or millicores
 		if m[3] == "m" && (parts > 0 || len(m[0]) < len(s)) {
-			u = unitBySpelling["min"]
+			u = units.OfWord("min")
 		}
-		if u.dimension != dimensionDuration || m[1] != "" && !hasClock {
+		if u.Dimension != units.Time || m[1] != "" && !hasClock {
 			return 0, false
 		}
 		sum.Add(sum, toSeconds(m[1]+m[2], u))
@@ -48,9 +49,9 @@ func parseInterval(s string) (seconds float64, ok bool) {
 	}
 	if m := intervalClockPattern().FindStringSubmatch(s); m != nil {
 		for i, symbol := range []string{"d", "h", "min"} {
-			sum.Add(sum, toSeconds(m[1]+"0"+m[2+i], unitBySpelling[symbol]))
+			sum.Add(sum, toSeconds(m[1]+"0"+m[2+i], units.OfWord(symbol)))
 		}
-		sum.Add(sum, toSeconds(m[1]+m[5]+"."+m[6]+"0", unitBySpelling["s"]))
+		sum.Add(sum, toSeconds(m[1]+m[5]+"."+m[6]+"0", units.OfWord("s")))
 	} else if s != "" || parts == 0 {
 		return 0, false
 	}
@@ -62,11 +63,7 @@ func parseInterval(s string) (seconds float64, ok bool) {
 }
 
 // toSeconds converts a decimal number in the time unit u to seconds, exactly.
-func toSeconds(decimal string, u unit) *big.Rat {
+func toSeconds(decimal string, u units.Unit) *big.Rat {
 	n, _ := new(big.Rat).SetString(decimal) // cannot fail: the regular expressions match only decimal numbers
-	per := int64(1)
-	for range -u.decimalExponent {
-		per *= 10
-	}
-	return n.Mul(n, big.NewRat(u.secondsMantissa, per))
+	return n.Mul(n, big.NewRat(int64(u.Duration()), 1e9))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // firstFieldColumn is the column of a time that begins the line and has no key.
@@ -303,7 +304,7 @@ func (f *fileFormat) doubtCountries(rows []sampleRow, valueColumn int) {
 	key := f.columnNames[valueColumn]
 	for _, r := range rows {
 		_, unit, _ := strings.Cut(r.cells[valueColumn], " ")
-		if unit != "US" && unit != "HR" || lookupUnit(unit) == lookupUnit(f.options.Unit) {
+		if unit != "US" && unit != "HR" || units.OfWord(unit) == units.OfWord(f.options.Unit) {
 			continue
 		}
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // cellKind is the data type of a cell, or of the majority of the cells in a column.
@@ -44,7 +45,7 @@ func classifyCell(cell string) cellKind {
 		return kindDate
 	}
 	if unit := unitSuffix(cell); unit != "" {
-		if k := classifyCell(strings.TrimSuffix(cell, unit)); k.isNumber() && isTypicalValueUnit(unit) {
+		if k := classifyCell(strings.TrimSuffix(cell, unit)); k.isNumber() && units.IsTypical(unit) {
 			return k
 		} else if k.isNumber() {
 			return kindNumberWithUnit

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // A file made by concatenating several files has further headers between its rows. The rows below
@@ -31,7 +33,7 @@ func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
 	words := slices.Concat(timeNames, valueNames)
 	for _, i := range []int{l.timeColumn, l.nodeColumn, l.valueColumn} {
 		if i >= 0 && l.columnNames != nil {
-			words = append(append(words, splitWords(l.columnNames[i])...), nameWithoutUnitOrZone(l.columnNames[i]))
+			words = append(append(words, units.SplitWords(l.columnNames[i])...), nameWithoutUnitOrZone(l.columnNames[i]))
 		}
 	}
 	for _, word := range words {
@@ -50,7 +52,7 @@ func newFirstHeaderInfo(l columnLayout) firstHeaderInfo {
 // reports whether any cell has a word that is typical of this file's headers.
 func (h *firstHeaderInfo) mayBeHeader(names []string) bool {
 	return slices.ContainsFunc(names, func(name string) bool {
-		words := splitWords(name)
+		words := units.SplitWords(name)
 		return len(words) == 0 && h.timeColumn >= 0 && h.columnNames != nil && name == h.columnNames[h.timeColumn] ||
 			len(words) > 0 && (h.headerWords[strings.ToLower(words[0])] && len(words) <= 6 || h.headerWords[canonicalName(name)])
 	})
@@ -115,7 +117,7 @@ func (r *Reader) tryUnitsRow() bool {
 	if !trimToFieldCount(&cells, next.fieldCount) || !next.isUnitsRow(cells) || r.isCommentLine() {
 		return false
 	}
-	if r.firstHeaderOfFile.unitsRow == nil && !slices.ContainsFunc(cells, func(cell string) bool { return parseUnitsRowCell(cell).knownUnit != "" || isZone(normaliseCell(cell)) }) {
+	if r.firstHeaderOfFile.unitsRow == nil && !slices.ContainsFunc(cells, func(cell string) bool { return parseUnitsRowCell(cell).Known != "" || isZone(normaliseCell(cell)) }) {
 		return false
 	}
 	next.headerText, _, _ = strings.Cut(next.headerText, "\n")
@@ -248,7 +250,7 @@ func (f *fileFormat) findNodeColumnsOfMidFileHeader(first *firstHeaderInfo) erro
 func (f *fileFormat) applyHeaderZoneAndUnits(first *firstHeaderInfo) error {
 	f.isAwaitingUnitsRow = false
 	f.applyTimeColumnZoneAndUnit()
-	if f.timeParser.unitOfRelativeTimes.dimension == dimensionDuration && f.timeParser.headerUnit.dimension == dimensionDuration && f.options.TimeFormat == "" {
+	if f.timeParser.unitOfRelativeTimes.Dimension == units.Time && f.timeParser.headerUnit.Dimension == units.Time && f.options.TimeFormat == "" {
 		f.timeParser.unitOfRelativeTimes = f.timeParser.headerUnit
 	}
 	return f.setUnitConversions(first.hasUnit)

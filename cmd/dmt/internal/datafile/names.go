@@ -7,22 +7,9 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
-
-// splitWords splits a name at punctuation and where lower case turns to upper case.
-func splitWords(name string) []string {
-	var b strings.Builder
-	previous := ' '
-	for _, r := range name {
-		if unicode.IsUpper(r) && unicode.IsLower(previous) && r != 'B' { // do not split units such as kB or MiB
-			b.WriteByte(' ')
-		}
-		b.WriteRune(r)
-		previous = r
-	}
-	return strings.FieldsFunc(b.String(), isPunctuation)
-}
 
 func isPunctuation(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
@@ -31,7 +18,7 @@ func isPunctuation(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigi
 // common unit, such as ms or kB.
 func canonicalName(name string) string {
 	words := strings.FieldsFunc(strings.ToLower(name), isPunctuation)
-	if last := len(words) - 1; last > 0 && (isTypicalValueUnit(words[last]) || words[last] == "utc" || words[last] == "gmt") {
+	if last := len(words) - 1; last > 0 && (units.IsTypical(words[last]) || words[last] == "utc" || words[last] == "gmt") {
 		words = words[:last]
 	}
 	return strings.Join(words, "")
@@ -56,8 +43,8 @@ func flagMatchesName(requested, name string) bool {
 // text and any unit or time zone. For example, "Duration (min)" and durationMs both become
 // duration.
 func nameWithoutUnitOrZone(name string) string {
-	unit, zone := unitInName(name).knownUnit, zoneInName(name)
-	words := splitWords(bracketedTextPattern().ReplaceAllString(name, " "))
+	unit, zone := unitInName(name).Known, zoneInName(name)
+	words := units.SplitWords(bracketedTextPattern().ReplaceAllString(name, " "))
 	words = slices.DeleteFunc(words, func(word string) bool { return word == unit || word == zone || word == "in" && unit != "" })
 	return strings.ToLower(strings.Join(words, ""))
 }

@@ -159,7 +159,7 @@ func (f *fileFormat) encodeOriginalFormatComments(source string) string {
 	set("delimiter", strconv.Itoa(int(f.delimiter)))
 	set("decimal", f.numberParser.decimalMark)
 	set("time-format", f.timeParser.format)
-	set("offset-unit", f.timeParser.unitOfRelativeTimes.symbol)
+	set("offset-unit", f.timeParser.unitOfRelativeTimes.Code)
 	set("quotes", o.Quotes)
 	set("unit", o.Unit)
 	set("node", o.Node)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // A file may have the date in one column, and the time of day in another. If only the date is read, all values
@@ -185,7 +186,7 @@ func (f *fileFormat) hasOnlyDates(data []sampleRow) (hasDates bool) {
 		}
 		hasDates = true
 	}
-	return hasDates && trial.unitOfRelativeTimes.dimension != dimensionDuration
+	return hasDates && trial.unitOfRelativeTimes.Dimension != units.Time
 }
 
 // canJoin reports whether --time-column would accept a further column as the time of day.
@@ -261,18 +262,18 @@ func holdsTimeOfDay(rows []sampleRow, dateColumn, column int, name string) bool 
 	}
 	isAfternoon := func(cell string) bool { return len(cell) == 4 && cell >= "1200" }
 
-	switch words := strings.ToLower(strings.Join(splitWords(name), " ")); {
+	switch words := strings.ToLower(strings.Join(units.SplitWords(name), " ")); {
 	case !slices.ContainsFunc(cells, isAfterMidnight), amountNamePattern().MatchString(words):
 		return false
 	case allMatch(timeOfDayPattern()):
 		return true
-	case isTypicalValueUnit(unitInName(name).knownUnit):
+	case units.IsTypical(unitInName(name).Known):
 		return false
 	case hourNamePattern().MatchString(words):
 		return allMatch(leadingHourPattern())
 	case shortHourNamePattern().MatchString(words):
 		// In a file with one row a day, "Sleep hr" has a unit.
-		isUnitOfName := unitInName(name) != unitFromName{} && strings.Contains(words, " ")
+		isUnitOfName := unitInName(name) != units.Mention{} && strings.Contains(words, " ")
 		return allMatch(bareHourPattern()) && (!isUnitOfName || hasRepeatedDate(rows, dateColumn))
 	case strings.Contains(strings.ToLower(name), "time") && allMatch(compactClockPattern()) && slices.ContainsFunc(cells, isAfternoon):
 		return true

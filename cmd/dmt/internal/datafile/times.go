@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -38,9 +39,9 @@ type timeParser struct {
 	unknownZoneErr error
 	lastCellZone   *time.Location // cache of the last time zone that a cell named
 
-	originOfRelativeTimes time.Time // time given by --at
-	unitOfRelativeTimes   unit      // unit of the times if they are offsets from --at; otherwise zero
-	headerUnit            unit      // unit stated in the name of the time column
+	originOfRelativeTimes time.Time  // time given by --at
+	unitOfRelativeTimes   units.Unit // unit of the times if they are offsets from --at; otherwise zero
+	headerUnit            units.Unit // unit stated in the name of the time column
 
 	seenFormats         []string // formats of the times parsed so far
 	sawTimeWithoutZone  bool     // at least one time had no zone
@@ -61,7 +62,7 @@ func (p *timeParser) parseTime(s string) (int64, error) {
 }
 
 func (p *timeParser) parseAnyFormat(s string) (int64, error) {
-	if p.unitOfRelativeTimes.dimension == dimensionDuration {
+	if p.unitOfRelativeTimes.Dimension == units.Time {
 		return p.parseRelativeTime(s)
 	}
 	n, ok := parseDecimal(s)
@@ -98,8 +99,8 @@ func (p *timeParser) parseAnyFormat(s string) (int64, error) {
 			return 0, err
 		}
 		format = inferUnixUnit(n.integerPart)
-		if u := p.headerUnit; u.dimension == dimensionDuration && u.symbol != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !p.sampleHasUnambiguousTime {
-			return 0, ambiguousFormatErrorf("time %.40s has the unit %s, and is too small for Unix time: if the times are offsets, give their start with --at TIME", s, u.symbol)
+		if u := p.headerUnit; u.Dimension == units.Time && u.Code != format && n.toSeconds(unitsPerSecond[format]) < minPlausibleUnixTime && !p.sampleHasUnambiguousTime {
+			return 0, ambiguousFormatErrorf("time %.40s has the unit %s, and is too small for Unix time: if the times are offsets, give their start with --at TIME", s, u.Code)
 		}
 	}
 	p.recordFormat(format)
@@ -134,7 +135,7 @@ const minPlausibleUnixTime = 5e8
 func (p *timeParser) parseRelativeTime(s string) (int64, error) {
 	u := p.unitOfRelativeTimes
 	n, err := strconv.ParseFloat(strings.Replace(s, ",", ".", 1), 64)
-	seconds := n * float64(u.secondsMantissa) / math.Pow10(-u.decimalExponent)
+	seconds := n * float64(u.Factor) / math.Pow10(-u.Exponent)
 	if err != nil {
 		var ok bool
 		if seconds, ok = parseElapsed(s); !ok {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // The unit of a value may come from the cell, the column name, the row of units or the metric name.
@@ -73,15 +75,15 @@ func TestRead_RejectedRowsKeepOriginalUnit(t *testing.T) {
 }
 
 func TestUnitInName(t *testing.T) {
-	for name, want := range map[string]unitFromName{
-		"latency_ms": {knownUnit: "ms"}, "durationMs": {knownUnit: "Ms"}, "Latency / s": {knownUnit: "s"}, "Duration (min)": {knownUnit: "min"}, "wait [h]": {knownUnit: "h"},
-		"Latency (avg, ms)": {knownUnit: "ms"}, "Latency (ms) p99": {knownUnit: "ms"}, "latency_ms_p99": {knownUnit: "ms"}, "Time (ms/op)": {knownUnit: "ms"},
-		"time in min": {knownUnit: "min"}, "age_days": {knownUnit: "days"}, "time_per_request_ms": {knownUnit: "ms"}, "size_kB": {knownUnit: "kB"}, "Dauer (Sek.)": {knownUnit: "Sek"},
+	for name, want := range map[string]units.Mention{
+		"latency_ms": {Known: "ms"}, "durationMs": {Known: "Ms"}, "Latency / s": {Known: "s"}, "Duration (min)": {Known: "min"}, "wait [h]": {Known: "h"},
+		"Latency (avg, ms)": {Known: "ms"}, "Latency (ms) p99": {Known: "ms"}, "latency_ms_p99": {Known: "ms"}, "Time (ms/op)": {Known: "ms"},
+		"time in min": {Known: "min"}, "age_days": {Known: "days"}, "time_per_request_ms": {Known: "ms"}, "size_kB": {Known: "kB"}, "Dauer (Sek.)": {Known: "Sek"},
 
-		"rtt_min": {ambiguousWord: "min"}, "wait_h": {ambiguousWord: "h"}, "Delay (10 ms)": {ambiguousWord: "10 ms"}, "Time (1/100 s)": {ambiguousWord: "1/100 s"},
-		"Wind (m/s)": {}, "Rate (MB/s)": {}, "CPUs": {}, "RTTMs": {knownUnit: "Ms"}, "durationNano": {knownUnit: "Nano"}, "Latency (client)": {unrecognisedText: "client"},
-		"Latency (last hour)": {unrecognisedText: "last hour"}, "cpu_ns_default": {unrecognisedText: "ns"}, "ms_sql": {unrecognisedText: "ms"}, "RTT (min)": {ambiguousWord: "min"},
-		"Seconds_Behind_Master": {knownUnit: "Seconds"}, "usec_per_call": {knownUnit: "usec"}, "ns/op": {knownUnit: "ns"}, "wait_us_avg": {knownUnit: "us"},
+		"rtt_min": {Ambiguous: "min"}, "wait_h": {Ambiguous: "h"}, "Delay (10 ms)": {Ambiguous: "10 ms"}, "Time (1/100 s)": {Ambiguous: "1/100 s"},
+		"Wind (m/s)": {}, "Rate (MB/s)": {}, "CPUs": {}, "RTTMs": {Known: "Ms"}, "durationNano": {Known: "Nano"}, "Latency (client)": {Unrecognised: "client"},
+		"Latency (last hour)": {Unrecognised: "last hour"}, "cpu_ns_default": {Unrecognised: "ns"}, "ms_sql": {Unrecognised: "ms"}, "RTT (min)": {Ambiguous: "min"},
+		"Seconds_Behind_Master": {Known: "Seconds"}, "usec_per_call": {Known: "usec"}, "ns/op": {Known: "ns"}, "wait_us_avg": {Known: "us"},
 
 		"latency_business_hours": {}, "latency_last_hour": {}, "requests_per_second": {}, "Pages/sec": {}, "Latency (p99)": {}, "cpu_us_east": {}, "sales_7_days": {}, "items": {},
 	} {
@@ -137,7 +139,6 @@ func TestRead_HeaderUnitIsAppliedOrFails(t *testing.T) {
 
 	wantError(t, csvTable("time,host,Temp (°F)", "a,68"), Options{Metric: "temp_celsius"}, "cannot be converted")
 	wantRows(t, "1795428000,a,12,us\n", Options{Metric: "m_ms", NodeColumn: "2"}, rowsAtFixedTime("a 12")...)
-	wantWarning(t, csvTable("time,host,value", "a,900 ms", "a,1.1 s", "a,1.2 s"), Options{Metric: "m"}, "ingested in s")
 	wantError(t, csvTable("time,host,size_kb", "a,9"), Options{Metric: "m_ms", ValueColumn: "3"}, "the values are in kb")
 	wantWarning(t, csvTable("time,host,value", "a,9 ms"), Options{Metric: "m_ms", Unit: "s"}, "--unit has no effect")
 	wantRows(t, strings.Repeat(`{"time":1795428000,"host":"a","value":1}`+"\n", kindSampleRows)+`{"time":1795428000,"host":"a","value":2,"unit":"s"}`,

@@ -8,6 +8,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 // A wide file has one column of values for each node.
@@ -92,7 +93,7 @@ func isHostName(name string, stems map[string]int) bool {
 	stem := strings.TrimRight(name, "0123456789")
 	return domainNamePattern().MatchString(host) && !nonDomainSuffixPattern().MatchString(host) || roleHostPattern().MatchString(first) && first != host && strings.ContainsAny(first, "0123456789") ||
 		roleHostPattern().MatchString(host) && strings.ContainsAny(host, "0123456789.") || numberedHostPattern().MatchString(first) && !strings.Contains(host[len(first):], " ") ||
-		stem != name && stems[stem] > 1 && len(splitWords(stem)) == 1 && !isDigits(splitWords(stem)[0])
+		stem != name && stems[stem] > 1 && len(units.SplitWords(stem)) == 1 && !isDigits(units.SplitWords(stem)[0])
 }
 
 // trimUnitSuffix removes a bracketed unit from the end of a name, so "web-1 (ms)" becomes web-1.
@@ -110,7 +111,7 @@ func trimUnitSuffix(name string) string {
 // per node. The node is normally the whole name. If every name has a distinct label such as
 // instance="web-1", the node is the label's value.
 func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error {
-	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]unitFromName, len(header))
+	c.nodeByColumn, c.unitByColumn = make([]string, len(header)), make([]units.Mention, len(header))
 	labelValues := make([]string, len(header))
 	seen, labels, allHaveUnits := map[string]int{}, map[string]bool{}, true
 	for i, name := range header {
@@ -124,7 +125,7 @@ func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error
 		c.nodeByColumn[i], labelValues[i] = name, nodeFromLabelInColumnName(name)
 		labels[labelValues[i]] = true
 		c.unitByColumn[i] = unitInName(quantityInColumnName(name))
-		allHaveUnits = allHaveUnits && c.unitByColumn[i].knownUnit != ""
+		allHaveUnits = allHaveUnits && c.unitByColumn[i].Known != ""
 	}
 	if len(seen) == 0 {
 		return fmt.Errorf("no column of numbers beside the time in %s", quoteList(header))
@@ -138,8 +139,8 @@ func (c *columnIndexes) assignNodesToColumns(header []string, skip []bool) error
 	for _, i := range c.valueColumns() {
 		// A node name may end in something that looks like a unit: in web-us, "us" is a region. So
 		// if some columns have no unit, accept only a unit in brackets, and never "us".
-		if !allHaveUnits && (strings.EqualFold(c.unitByColumn[i].knownUnit, "us") || trimUnitSuffix(header[i]) == strings.TrimSpace(header[i])) {
-			c.unitByColumn[i] = unitFromName{}
+		if !allHaveUnits && (strings.EqualFold(c.unitByColumn[i].Known, "us") || trimUnitSuffix(header[i]) == strings.TrimSpace(header[i])) {
+			c.unitByColumn[i] = units.Mention{}
 		} else if name := trimUnitSuffix(header[i]); name != strings.TrimSpace(header[i]) {
 			c.nodeByColumn[i] = name
 			c.nodeWithUnitByColumn[i], _ = normaliseName(header[i]) // an invalid name is reported for the node

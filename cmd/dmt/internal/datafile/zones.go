@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/units"
 )
 
 var (
@@ -38,10 +39,10 @@ func zoneInName(name string) string {
 			return zone
 		}
 	}
-	if plain := canonicalName(name); plain != "utc" && (strings.HasPrefix(plain, "utc") || strings.HasSuffix(plain, "utc")) && len(splitWords(name)) == 1 {
+	if plain := canonicalName(name); plain != "utc" && (strings.HasPrefix(plain, "utc") || strings.HasSuffix(plain, "utc")) && len(units.SplitWords(name)) == 1 {
 		return "UTC" // the column name is a single word that starts or ends with "utc", such as UTCTime
 	}
-	for i, word := range splitWords(name) {
+	for i, word := range units.SplitWords(name) {
 		// In "Est. Time" and est_time, "est" means estimated, not Eastern Standard Time. So a zone
 		// abbreviation at the start of the name must be in upper case, unless it is UTC or GMT.
 		lower := strings.ToLower(word)

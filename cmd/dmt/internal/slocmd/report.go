@@ -93,8 +93,8 @@ func (r *sloReport) judge(ctx context.Context, c slo.Cluster) error {
 
 	r.withholdWidened()
 	r.withholdExpired()
-	if plot.MixedUnits(r.answer.Metric.Name(), r.answer.AllUnits()) != nil {
-		r.withholdMet(`some values have an unknown unit; judge them apart, with unit=""`)
+	if stated := r.answer.AllUnits(); plot.MixedUnits(r.answer.Metric.Name(), stated) != nil {
+		r.withholdMet("some values have an unknown unit; judge each unit apart, as with " + plot.UnitCondition(stated[0]))
 	}
 	if slices.ContainsFunc(r.answer.Unmatched, func(m window.NodeMatch) bool { return !m.Exclude }) {
 		r.withholdMet("--node names a node without any values; correct or omit it")
