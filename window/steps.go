@@ -6,11 +6,15 @@ import (
 )
 
 const (
+	// zoneOffsetsStart is the Unix time of 1800-01-01, before every change of a real zone. A Zone lists no
+	// earlier change, because a POSIX rule would give two for each year since the year 1.
+	zoneOffsetsStart int64 = -5364662400
+
 	// zoneOffsetsEnd is the Unix time of 2100-01-01, up to which a Zone lists its offsets. The last
 	// offset stays in effect after that time.
 	zoneOffsetsEnd int64 = 4102444800
 
-	// maxZoneOffsets limits the offsets of a Zone. Real zones have at most about 370.
+	// maxZoneOffsets limits the offsets of a Zone. Real zones have at most about 370, and POSIX rules 601.
 	maxZoneOffsets = 2000
 )
 
@@ -35,7 +39,7 @@ func ZoneOf(l *time.Location) Zone {
 		return Zone{}
 	}
 	z := Zone{Name: l.String()}
-	for t := time.Unix(MinTime, 0).In(l); ; {
+	for t := time.Unix(zoneOffsetsStart, 0).In(l); ; {
 		if _, seconds := t.Zone(); len(z.Offsets) == 0 || z.Offsets[len(z.Offsets)-1].Seconds != int32(seconds) {
 			z.Offsets = append(z.Offsets, Offset{t.Unix(), int32(seconds)})
 		}
@@ -51,6 +55,7 @@ func ZoneOf(l *time.Location) Zone {
 	if len(z.Offsets) == 1 && z.Offsets[0].Seconds == 0 {
 		return Zone{}
 	}
+	z.Offsets[0].From = MinTime
 	return z
 }
 
