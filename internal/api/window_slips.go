@@ -9,7 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// endOf1973 is later than every number that reads as a date alone. A window that ends before it is taken at its word.
+// A window that lies before endOf1973 is taken at its word, as of data whose clock began at 0.
 var endOf1973 = time.Date(1974, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 // CheckWindowSlips rejects a way of writing a window that probably selects far more time than was meant. The error is
@@ -28,22 +28,16 @@ func CheckWindowSlips(from, to string, now time.Time, zone *time.Location) *wind
 	case hasDate && endForm == timetext.Clock && end.Sub(start) >= 24*time.Hour:
 		return endWithoutDateError(to, start, end, startForm)
 
-	case !end.After(endOf1973):
+	case !start.After(end) && !end.After(endOf1973):
 		return nil
-
-	case startForm == timetext.Unix && start.Unix() < 0:
-		age, err := window.ParseDuration(from[1:] + "s")
-		if err != nil { // too long for an age
-			age = time.Hour
-		}
-		return unixTimeError("from", from, start, "for an age, add a unit, as in -"+window.FormatDuration(age))
 	}
 
 	// An end that reads as a time over two days ahead, such as 20991231235959, stands for an open one.
 	return cmp.Or(
-		numberAsDateError("from", from, start, compactDay, "200601", "2006.1", "2006"),
 		numberAsTimeError("from", from, start, now, time.Date(2099, time.December, 31, 23, 59, 59, 0, time.UTC)),
 		numberAsTimeError("to", to, end, now, now.Add(48*time.Hour)),
+		smallNumberError("from", from, start, startForm),
+		smallNumberError("to", to, end, endForm),
 	)
 }
 
@@ -70,18 +64,16 @@ func endWithoutDateError(to string, start, end time.Time, startForm timetext.For
 	}
 }
 
-// compactDay is the layout of a day without dashes.
-const compactDay = "20060102"
-
-// numberAsDateError returns an error if the text of the Unix time at has one of the layouts, with a year from
-// 1990 to 2099.
-func numberAsDateError(field, text string, at time.Time, layouts ...string) *window.InputError {
-	for _, layout := range layouts {
-		if date, err := time.Parse(layout, text); err == nil && date.Year() >= 1990 && date.Year() <= 2099 {
-			return unixTimeError(field, text, at, "for a date, write "+date.Format(time.DateOnly))
-		}
+// smallNumberError rejects a Unix time before 1990, which is more likely an age without its unit, or a date without
+// its dashes. 0 and 1 stand for an open start.
+func smallNumberError(field, text string, at time.Time, form timetext.Form) *window.InputError {
+	if form != timetext.Unix || at.Year() >= 1990 || text == "0" || text == "1" {
+		return nil
 	}
-	return nil
+	if day, err := time.Parse("20060102", text); err == nil && day.Year() >= 1990 {
+		return unixTimeError(field, text, at, "for a date, write "+day.Format(time.DateOnly))
+	}
+	return unixTimeError(field, text, at, "write an age with its unit, as in 30m, or a date, as in 2026-11-23")
 }
 
 // numberAsTimeError returns an error if the text of the Unix time at reads as a day with an hour, minutes or seconds,
@@ -107,14 +99,14 @@ func unixTimeError(field, text string, at time.Time, advice string) *window.Inpu
 	}
 }
 
-// ReadAt parses the field "at", the time of a measurement, which is in zone unless it has its own. It rejects a day
-// without dashes, which would put the values into 1970.
+// ReadAt parses the field "at", the time of a measurement, which is in zone unless it has its own. It rejects a number
+// that would put the values into 1969 or 1970; see smallNumberError.
 func ReadAt(text string, now time.Time, zone *time.Location) (time.Time, error) {
-	at, _, err := timetext.Read(text, now, zone)
+	at, form, err := timetext.Read(text, now, zone)
 	if err != nil {
 		return time.Time{}, window.InField(err, "at")
 	}
-	if err := numberAsDateError("at", text, at, compactDay); err != nil {
+	if err := smallNumberError("at", text, at, form); err != nil && (at.Year() == 1969 || at.Year() == 1970) {
 		return time.Time{}, err
 	}
 	return at, nil

@@ -53,7 +53,7 @@ func TestCheckWindowSlips_DecidesForReadsAndRemovals(t *testing.T) {
 	f("2026-04-13", "16:00", "", rejected, "2026-04-13T16:00")
 	f("2026-05-09", "00:00", "", rejected, "2026-05-10T00:00")
 	f("2026-05-10", "23:59:59", "", accepted, "")
-	for _, from := range []string{"14:00", "yesterday", "30d", "now-3d", "0", "631151999"} {
+	for _, from := range []string{"14:00", "yesterday", "30d", "now-3d", "0"} {
 		f(from, "16:00", "", accepted, "")
 	}
 	f("2026-04-13 14:00", "today", "", accepted, "")
@@ -84,31 +84,30 @@ func TestCheckWindowSlips_DecidesForReadsAndRemovals(t *testing.T) {
 	f("199001010000", "", "", rejected, "1990-01-01T00:00:00")
 	f("20991231235959", "9999-01-01", "", rejected, "2099-12-31T23:59:59")
 	f("21000101000000", "9999-01-01", "", accepted, "")
-	f("198912312359", "", "", accepted, "")
-	f("202604201", "", "", accepted, "")
 	for _, to := range []string{
-		"19891231235959", "20260512120001", "20991231235959", "9999999999", "2026042024", "20260230000000", "20260420", "1776088800000",
+		"19891231235959", "20260512120001", "20991231235959", "9999999999", "2026042024", "20260230000000", "1776088800000",
 	} {
 		f("", to, "", accepted, "")
 	}
 	f("1", "9999999999", "", accepted, "")
-	f("3600", "20991231235959", "", accepted, "")
+	f("0", "20991231235959", "", accepted, "")
 
-	// A number that looks like a date.
+	// A number before 1990.
+	const advice = "as in 30m, or a date, as in 2026-11-23"
+	for _, number := range []string{"30", "3600", "0930", "1.5", "2026", "202604", "270106", "604800000", "631151999", "-3600", "-0.5"} {
+		f(number, "", "", rejected, advice)
+		f(number, "20991231235959", "", rejected, advice)
+		f("", number, "", rejected, advice)
+		f("2h", number, "", rejected, advice)
+	}
+	f("60", "30", "", rejected, advice)
 	f("20260420", "", "", rejected, "2026-04-20")
+	f("", "20260420", "", rejected, "2026-04-20")
 	f("20260420", "2026-04-21", "Asia/Tokyo", rejected, "2026-04-20")
-	f("202604", "now", "", rejected, "2026-04-01")
-	f("2026.04", "", "", rejected, "2026-04-01")
-	f("1990", "", "", rejected, "1990-01-01")
-	f("20991231", "16:00", "", rejected, "2099-12-31")
-	f("-3600", "", "", rejected, "-1h")
-	f("-0.5", "", "", rejected, "-500ms")
-	f("-62135596800", "", "", rejected, "-1h")
-	f("2026", "1974-01-01T00:00:01Z", "", rejected, "2026-01-01")
+	f("2026", "1974-01-01T00:00:01Z", "", rejected, advice)
 	f("2026", "1974-01-01", "", accepted, "")
-	f("20260420", "20260421", "", accepted, "")
 	f("-3600", "3600", "", accepted, "")
-	for _, from := range []string{"0", "-0", "1000", "1989", "2100", "202613", "20260230", "19891231", "100000000", "1969-12-31", "-1h"} {
+	for _, from := range []string{"0", "1", "631152000", "1969-12-31", "-1h"} {
 		f(from, "", "", accepted, "")
 	}
 }
@@ -127,11 +126,16 @@ func TestCheckWindowSlips_TakesALikelyUnixTimeAtItsWord(t *testing.T) {
 	}
 }
 
-func TestReadAt_RejectsOnlyADayWithoutDashes(t *testing.T) {
+func TestReadAt_RejectsOnlyNumbersAround1970(t *testing.T) {
 	if _, err := ReadAt("20260420", spanTestNow, nil); err == nil || !strings.HasSuffix(err.Error(), "write 2026-04-20") {
 		t.Errorf("ReadAt(20260420) = %v, want an error with the date", err)
 	}
-	for text, want := range map[string]int64{"2026": 2026, "202604": 202604, "20260230": 20260230, "-5": -5, "1970-01-02": 86400} {
+	for _, text := range []string{"30", "-3600"} {
+		if _, err := ReadAt(text, spanTestNow, nil); err == nil {
+			t.Errorf("ReadAt(%s) succeeds, want an error", text)
+		}
+	}
+	for text, want := range map[string]int64{"0": 0, "473385600": 473385600, "-315619200": -315619200, "1970-01-02": 86400} {
 		if got, err := ReadAt(text, spanTestNow, nil); got.Unix() != want || err != nil {
 			t.Errorf("ReadAt(%s) = %d, %v, want %d", text, got.Unix(), err, want)
 		}

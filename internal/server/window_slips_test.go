@@ -42,6 +42,7 @@ func TestWindowSlips_ReachEveryRoute(t *testing.T) {
 		f("Changes", bareDate, 400, "as in 2026-03-02T16:00")
 		f("Changes", withClock, 400, "as in 2026-02-16T16:00")
 		f("Explain", lat+`"last":"1d","base_from":"2026","base_to":"2026-02-01"`, 400, `"base_from: `)
+		f("Delete", lat+`"from":"3600","align":"outward"`, 400, "write an age with its unit")
 		f("Query", lat+`"from":20260201`, 400, "write 2026-02-01")
 		f("Query", lat+`"to":20260216090000`, 400, "write 2026-02-16T09:00:00")
 		f("AddValues", lat+`"node":"web-1","values":[1],"at":20260201`, 400, "write 2026-02-01")
