@@ -116,9 +116,9 @@ func (db *DB) queryExpiry(ctx context.Context, req queryRequest) (head federatio
 		}
 		head.ExpiredBefore, err = p.findExpiry(plan)
 
-		plan.query.Span = req.query.Span
+		plan.query = window.Query{Span: req.query.Span, DateOffsets: req.query.DateOffsets}
 		plan.grid = p.newRowGrid(plan.rowKind, nil)
-		plan.span = plan.grid.alignOutward(req.query.Span)
+		plan.span = plan.alignSpan(req.query.Span)
 		head.Widening = p.warnOfWidening(plan)
 		return err
 	})

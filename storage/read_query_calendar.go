@@ -15,8 +15,8 @@ import (
 )
 
 // A calendar changes a plan in two ways. Hours and exceptions remove time from the covers of its passes,
-// and their ends must lie between buckets, like those of the parts of the week. Periods and steps begin at local
-// midnight, or at midnight UTC where local midnight would split a bucket that is read.
+// and their ends must lie between buckets, like those of the parts of the week. Periods, dates and steps begin at
+// local midnight, or at midnight UTC where local midnight would split a bucket that is read.
 
 // selects reports whether the query's hours and exceptions leave the second at t.
 func (p *queryPlan) selects(t int64) bool {
@@ -59,14 +59,33 @@ func (p *queryPlan) calendarSteps() (all []window.Steps) {
 	return all
 }
 
-// alignSpan clips a span to the retention, and moves its ends so that it splits no bucket that the query reads.
-func (p *queryPlan) alignSpan(span window.Span) window.Span {
-	// Widening would add a whole day of another month. Moving the ends like the boundaries of steps
-	// makes a period equal to its step in a longer window.
-	moved := p.query.Span
+// moveEnds returns the query's span with the dates and calendar boundaries at its ends moved to midnight UTC, where
+// they would split a bucket. Widening would add a whole day of another month. Moving the ends like the boundaries
+// of steps makes a period equal to its step in a longer window.
+func (p *queryPlan) moveEnds() window.Span {
+	moved := window.Span{From: p.moveDate(p.query.Span.From), To: p.moveDate(p.query.Span.To)}
 	for _, steps := range p.calendarSteps() {
 		moved = window.Span{From: steps.Moved(moved.From), To: steps.Moved(moved.To)}
 	}
+	if moved.Empty() {
+		return p.query.Span
+	}
+	return moved
+}
+
+// moveDate returns the midnight UTC of the date that begins at t, if t splits a bucket. Otherwise it returns t.
+func (p *queryPlan) moveDate(t int64) int64 {
+	for _, midnight := range [...]int64{window.Day.Floor(t), window.Day.Ceil(t)} {
+		if slices.Contains(p.query.DateOffsets, int32(midnight-t)) && p.splitsBucket(t) {
+			return midnight
+		}
+	}
+	return t
+}
+
+// alignSpan clips a span to the retention, and moves its ends so that it splits no bucket that the query reads.
+func (p *queryPlan) alignSpan(span window.Span) window.Span {
+	moved := p.moveEnds()
 
 	// An end that the values have given must not move, or some would be left out.
 	if span.From != p.query.Span.From {
@@ -100,17 +119,15 @@ func (p *queryPlan) widen(span window.Span) window.Span {
 func (p *queryPlan) findUTCUntil() int64 {
 	steps := p.query.Steps(p.splitsBucket)
 	until := steps.UTCUntil(p.span)
-	unit := p.query.Period.Unit()
-	if unit == 0 {
-		return until
-	}
 
-	period := window.Query{CalendarStep: unit, Zone: p.query.Zone}.Steps(p.splitsBucket)
-	ofPeriod := period.UTCUntil(p.span)
-	if end := p.query.Span.To; ofPeriod != 0 && p.query.HasSteps() && period.Moved(end) == end {
-		ofPeriod = min(ofPeriod, steps.At(p.span.From).To) // only the start has moved, which is in the first step
+	moved := p.moveEnds()
+	switch {
+	case p.span.Empty() || moved == p.query.Span:
+		return until
+	case moved.To == p.query.Span.To && p.query.HasSteps(): // only the start has moved, which is in the first step
+		return max(until, min(steps.At(p.span.From).To, p.span.To))
 	}
-	return max(until, ofPeriod)
+	return p.span.To
 }
 
 // joinsCalendarSteps reports whether a boundary of a period or a calendar step splits a bucket even at midnight UTC.

@@ -136,6 +136,7 @@ type nodeBatch struct {
 
 func (e *sketchExporter) run(p *planner) error {
 	plan := &queryPlan{rowKind: nodeRows}
+	plan.query = window.Query{Span: p.query.Span, DateOffsets: p.query.DateOffsets}
 	if err := p.resolveSpan(plan); err != nil {
 		return err
 	}

@@ -139,6 +139,9 @@ type Query struct {
 	// buckets may be too wide for that, and their steps then begin at midnight UTC. Answer.UTCUntil reports
 	// up to when.
 	Zone Zone
+	// DateOffsets marks ends of Span as dates: those at midnight by one of these UTC offsets, in seconds. Where old
+	// buckets are too wide, they move like the ends of a Period, so that consecutive windows do not overlap.
+	DateOffsets []int32 `json:",omitzero"`
 	// Range requests sliding windows: each step's result covers a window of this length that ends
 	// with the step. The last window ends with the span. Range requires steps, and must be a
 	// multiple of the base width. Zero means that each result covers its own step.

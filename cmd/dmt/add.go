@@ -186,9 +186,6 @@ func (a *addArgs) parse(now time.Time) (window.Metric, time.Time, error) {
 	if a.at == "" {
 		return metric, time.Time{}, nil
 	}
-	if err := a.RequireZones(now); err != nil {
-		return "", time.Time{}, err
-	}
 	if err := a.ResolveTimes(now); err != nil {
 		return "", time.Time{}, err
 	}

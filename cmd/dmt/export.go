@@ -6,6 +6,7 @@ import (
 	"io"
 	"iter"
 	"os"
+	"slices"
 	"time"
 
 	"connectrpc.com/connect"
@@ -19,6 +20,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -82,19 +84,22 @@ func runExport(ctx context.Context, s cli.Streams, a *exportArgs) (err error) {
 	if err != nil {
 		return err
 	}
+	q.DateOffsets = a.output.DateOffsets()
 	return a.stall.Run(ctx, s, func(ctx context.Context, op *cli.Operation) error { return exportQuery(ctx, s, op, a, q) })
 }
 
 func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *exportArgs, q window.Query) error {
 	return a.WithClient(ctx, func(ctx context.Context, c *client.Client) error {
-		covered := a.period.Span
+		var covered window.Span
+		hasWideBuckets := false // that local midnight would split
 		var end *dmtv1.SketchesResponse
 		parts := func(yield func([]clienthook.StoredSketch, error) bool) {
 			var err error
 			end, err = clienthook.Of(c).Sketches(ctx, q, func(part []clienthook.StoredSketch) bool {
 				for _, p := range part {
-					covered.From = min(covered.From, p.Start.Unix())
-					covered.To = max(covered.To, p.Start.Add(p.Width).Unix())
+					covered = spanset.Enclosing(covered, window.Between(p.Start, p.Start.Add(p.Width)))
+					splits := func(offset int32) bool { return time.Duration(offset)*time.Second%p.Width != 0 }
+					hasWideBuckets = hasWideBuckets || slices.ContainsFunc(q.DateOffsets, splits)
 				}
 				return yield(part, nil)
 			})
@@ -111,7 +116,10 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 			err = cli.WriteFile(file, func(f *os.File) error { return exportTo(op, f, q.Metric, parts) })
 		}
 		if err == nil || errors.Is(err, client.ErrNoData) {
-			a.output.NotePeriod(s.Err, a.period, covered)
+			a.output.NotePeriod(s.Err, a.period, window.Span{})
+		}
+		if err == nil && hasWideBuckets {
+			cli.Notef(s.Err, "days are UTC days where the retained buckets are too wide for local ones; the exported buckets span %v", covered)
 		}
 
 		querycmd.WarnUnmatched(s.Err, api.NodeMatchesFromProto(end.GetUnmatched()))

@@ -48,9 +48,8 @@ and bound. A pipe gets one row for each quantile, with the same columns for ever
 --sort and --top rank the results of --group-by or --by. With --step, they rank
 them over the whole window, and show all steps of the first --top groups.
 
---period, --hours, --except, --by hour, --by weekday, and the steps week, month, quarter
-and year follow the calendar of --tz, or else of the local zone. With one of them, all
-times without a zone are in that zone.
+Times without a zone, steps of a day or more, --period, --hours, --except, --by hour and
+--by weekday follow the clocks of --tz, or else of the local zone.
 
 If the flags do not show which time the result covers, as with
 --period last-month, a note states it. --utc changes only how times are shown.
@@ -193,7 +192,7 @@ func (a *queryArgs) parseQuery(now time.Time) (_ window.Query, err error) {
 	}
 	// The cluster checks the step and alignment again, because the width of its finest bucket is
 	// not known here.
-	return a.ReadQueryWithLocalDays(&a.request, now)
+	return a.ReadQuery(&a.request, now)
 }
 
 // streamByNode runs a per-node query and prints results as they arrive.

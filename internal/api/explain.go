@@ -18,7 +18,7 @@ func ExplainFromProto(r *dmtv1.ExplainRequest, now time.Time) (window.ExplainQue
 	current := &dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(), Exclude: r.GetExclude(),
 		NodeSyntax: r.NodeSyntax, Vote: r.GetVote(), MaxShare: r.GetMaxShare(), Read: r.GetRead(), MaxStaleness: r.GetMaxStaleness(),
-		Period: r.GetPeriod(), Tz: r.GetTz(),
+		Period: r.GetPeriod(), Tz: r.GetTz(), DateOffsets: r.GetDateOffsets(),
 	}
 	if r.Quantile != nil {
 		current.Quantiles = []float64{r.GetQuantile()}
@@ -49,7 +49,7 @@ func ExplainToProto(e window.ExplainQuery, now time.Time) *dmtv1.ExplainRequest 
 	r := &dmtv1.ExplainRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(), Exclude: q.GetExclude(),
 		NodeSyntax: q.NodeSyntax, Vote: q.GetVote(), MaxShare: q.GetMaxShare(), Read: q.GetRead(), MaxStaleness: q.GetMaxStaleness(),
-		BaseMetric: string(e.BaseMetric),
+		BaseMetric: string(e.BaseMetric), DateOffsets: q.GetDateOffsets(),
 	}
 	r.BaseNodes, _ = NodesToProto(e.NodeSyntax, e.BaseNodes)
 	if len(e.Quantiles) > 0 {

@@ -51,6 +51,7 @@ func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone
 		Hours:     r.GetHours(),
 
 		Quarantined: r.GetQuarantined(),
+		DateOffsets: r.GetDateOffsets(),
 	}
 	for _, s := range r.GetOnlySeries() {
 		q.OnlySeries = append(q.OnlySeries, window.ResultSeries{Values: s.GetValues(), Node: s.GetNode()})
@@ -163,6 +164,7 @@ func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 		Align:     q.Align.String(),
 
 		Quarantined: q.Quarantined,
+		DateOffsets: q.DateOffsets,
 	}
 	r.Nodes, r.NodeSyntax = NodesToProto(q.NodeSyntax, q.Nodes)
 	r.Exclude, _ = NodesToProto(q.NodeSyntax, q.Exclude)

@@ -45,6 +45,7 @@ var fieldExamples = map[string]fieldExample{
 	"GroupBy":      {value: []string{"route"}},
 	"Step":         {value: time.Minute},
 	"Zone":         {window.Zone{Name: "+01:00", Offsets: []window.Offset{{Seconds: 3600}}}, window.Query{Step: 24 * time.Hour}},
+	"DateOffsets":  {value: []int32{3600}},
 	"Period":       {value: window.CalendarPeriod("last-month")},
 	"Hours":        {value: []string{"Mon-Fri 09:00-17:00"}},
 	"Except":       {value: []window.Span{{From: 600, To: 1200}}},

@@ -168,14 +168,15 @@ func parseDate(s string, zone *time.Location) (time.Time, Form, error) {
 		_, offset := wall.In(own).Zone()
 		return wall.Add(-time.Duration(offset) * time.Second).In(own), Zoned, nil
 	}
+	name := strings.Replace(zone.String(), "Local", "local time", 1)
 	switch at := instantsAtWallTime(wall, zone); len(at) {
 	case 1:
 		return at[0], Local, nil
 	case 2:
 		return at[0], 0, inputErrorf(window.ReasonBadTime, "%q occurs twice in %s, where clocks are set back: write %s or %s",
-			s, zone, at[0].Format(time.RFC3339), at[1].Format(time.RFC3339))
+			s, name, at[0].Format(time.RFC3339), at[1].Format(time.RFC3339))
 	}
-	return wall, 0, inputErrorf(window.ReasonBadTime, "%q does not exist in %s, where clocks skip it", s, zone)
+	return wall, 0, inputErrorf(window.ReasonBadTime, "%q does not exist in %s, where clocks skip it", s, name)
 }
 
 // cutTimeZone splits the zone off the end of a time of day. zone is nil if there is none.

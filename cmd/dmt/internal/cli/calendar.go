@@ -83,7 +83,7 @@ func (o *Output) describeCalendar(answer window.Answer) string {
 // describeUTCDays names the boundaries that have moved to midnight UTC.
 func (o *Output) describeUTCDays(answer window.Answer) string {
 	c := cmp.Or(answer.Calendar, &window.Calendar{})
-	cause := "are too wide to align with midnight in " + Cell(answer.Zone)
+	cause := "are too wide to align with midnight in " + Cell(cmp.Or(answer.Zone, zoneName(cmp.Or(o.zone, time.Local))))
 
 	var ends []string
 	if hasMovedToUTC(answer.Asked.From, answer.Span.From) {
@@ -94,9 +94,9 @@ func (o *Output) describeUTCDays(answer window.Answer) string {
 	}
 
 	switch {
-	case c.Period != "" && len(ends) > 0:
+	case len(ends) > 0 && (c.Period != "" || c.Step == 0):
 		return fmt.Sprintf("%s %s at midnight UTC: days are UTC days where the retained buckets %s",
-			c.Period, strings.Join(ends, " and "), cause)
+			cmp.Or(c.Period, "the window"), strings.Join(ends, " and "), cause)
 	case c.Step != 0:
 		return fmt.Sprintf("some %ss before %s begin at midnight UTC: the buckets retained for that time %s", c.Step, o.Time(answer.UTCUntil), cause)
 	}

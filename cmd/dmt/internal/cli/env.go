@@ -90,7 +90,7 @@ var flagEnvPolicies = map[string]flagEnvPolicy{
 	"accept-damage": harmlessFlag, "force": harmlessFlag, "yes": harmlessFlag,
 	"by": harmlessFlag, "ended": harmlessFlag, "reason": harmlessFlag,
 
-	// DMT_TZ may be set for "dmt load". Other commands warn if they read a time as UTC for lack of a zone.
+	// DMT_TZ may be set for "dmt load". Other commands note that they ignore it.
 	"tz": harmlessFlag,
 }
 

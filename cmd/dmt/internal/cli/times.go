@@ -1,7 +1,7 @@
 package cli
 
 import (
-	"fmt"
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -15,8 +15,7 @@ import (
 )
 
 // Times holds the flags and arguments of a command that are times, and --tz, which comes with the first of
-// them. A time without a zone is in the zone of --tz. Without --tz, it is local if the command line has a
-// calendar flag, and otherwise in UTC.
+// them. A time without a zone, a calendar and steps of whole days follow the zone of --tz, or else the local one.
 //
 // A command calls ResolveTimes, ReadQuery or ReplacePeriod before it parses its times. They rewrite each
 // time that depends on a zone as an absolute one, so no later parser and no member needs the zone.
@@ -28,6 +27,7 @@ type Times struct {
 
 	last, from, to, period *string // nil if the command lacks the flag
 
+	dateOffsets         []int32  // of the dates that have been made absolute; see window.Query.DateOffsets
 	hasRelativeCalendar bool     // ReadQuery has read a period or an exception that depends on the present
 	warnings            []string // that have been printed
 }
@@ -56,7 +56,7 @@ func (t *Times) TimeArg(cmd *cobra.Command, p *string, name string) {
 	if t.cmd == nil {
 		t.cmd = cmd
 		cmd.Flags().Var(&flagValue[*time.Location]{&t.zone, parseZoneFlag, formatZoneFlag, "zone"}, "tz",
-			"time zone of times without one: local, UTC, Europe/Berlin, +01:00 (default UTC)")
+			"time zone of times without one: local, UTC, Europe/Berlin, +01:00 (default local)")
 
 		// A DMT_TZ that was set for "dmt load" must not move the values of "dmt add".
 		Must(cmd.Flags().SetAnnotation("tz", commandLineOnly, []string{"true"}))
@@ -86,68 +86,30 @@ func (t *Times) PeriodVar(cmd *cobra.Command, p *string) {
 	cmd.Flags().StringVar(p, "period", "",
 		"use this calendar `period` as the window: 2026-11-23, 2026-W48, 2026-11, 2026-Q4, 2026, today, yesterday, "+
 			"or this- or last-week, -month, -quarter or -year")
-	cmd.Flags().Lookup("tz").Usage = "time zone of the calendar, tables and times without one: local, UTC, Europe/Berlin, +01:00 " +
-		"(default: times are read as UTC, or as local time with a calendar flag such as --period)"
+	cmd.Flags().Lookup("tz").Usage = "time zone of days, tables and times without one: local, UTC, Europe/Berlin, +01:00 (default local)"
 
 	words := []string{"this-month", "last-month", "this-week", "last-week", "this-quarter", "last-quarter", "this-year", "last-year", "today", "yesterday"}
 	Must(cmd.RegisterFlagCompletionFunc("period", cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp)))
 }
 
-// ResolveTimes makes the times absolute, for a command without calendar flags. It leaves an invalid time to
-// the command's parser.
+// Zone returns the zone of --tz, or else the local one. It fails if that is unknown.
+func (t *Times) Zone() (*time.Location, error) {
+	if t.zone != nil {
+		return t.zone, nil
+	}
+	return localZone()
+}
+
+// ResolveTimes makes the times absolute. It leaves an invalid time to the command's parser.
 func (t *Times) ResolveTimes(now time.Time) error {
-	_, err := t.resolve(now, false)
-	return err
-}
-
-// RequireZones rejects a time without a zone if it would mean something else in the local zone. A command that changes
-// data calls it before ResolveTimes, whose warning would come too late.
-func (t *Times) RequireZones(now time.Time) error {
-	isZoneless := func(given timeText) bool {
-		_, ok := given.readAsUTC(now)
-		return ok
-	}
-	if _, err := localZone(); err != nil && t.zone == nil && slices.ContainsFunc(t.times, isZoneless) {
-		return err
-	}
-
-	if doubt := t.describeZonelessTimes(now); doubt != "" {
-		return Usagef("%s; nothing was changed", doubt)
-	}
-	return nil
-}
-
-// ResolveQueryTimes is ResolveTimes for the flags of a query, which may include a calendar.
-func (t *Times) ResolveQueryTimes(r *dmtv1.QueryRequest, now time.Time) error {
-	_, err := t.resolve(now, api.CalendarField(r) != "")
-	return err
-}
-
-// resolve makes the times absolute, and returns the zone in which it has read them.
-func (t *Times) resolve(now time.Time, usesCalendar bool) (*time.Location, error) {
 	if t.period != nil && *t.period != "" && *t.last+*t.from+*t.to != "" {
-		return nil, Usagef("--period cannot be combined with --last, --from or --to")
-	}
-
-	zone := time.UTC
-	switch {
-	case t.zone != nil:
-		zone = t.zone
-	case usesCalendar:
-		var err error
-		if zone, err = localZone(); err != nil {
-			return nil, err
-		}
-	default:
-		if doubt := t.describeZonelessTimes(now); doubt != "" {
-			t.warnOnce(doubt)
-		}
+		return Usagef("--period cannot be combined with --last, --from or --to")
 	}
 
 	// Absolute times no longer show a slip.
 	for _, given := range t.spans {
-		if slip := api.CheckWindowSlips(*given.from, *given.to, now, zone); slip != nil {
-			return nil, window.InField(slip, "--"+given.prefix+slip.Field)
+		if slip := api.CheckWindowSlips(*given.from, *given.to, now, cmp.Or(t.zone, time.Local)); slip != nil {
+			return window.InField(slip, "--"+given.prefix+slip.Field)
 		}
 	}
 
@@ -155,14 +117,53 @@ func (t *Times) resolve(now time.Time, usesCalendar bool) (*time.Location, error
 		if _, ok := given.readAsUTC(now); !ok {
 			continue
 		}
-
-		at, _, err := timetext.Read(*given.text, now, zone)
+		zone, err := t.Zone()
 		if err != nil {
-			return nil, window.InField(err, given.name)
+			return err
+		}
+
+		at, form, err := timetext.Read(*given.text, now, zone)
+		if err != nil {
+			return window.InField(err, given.name)
+		}
+		if form == timetext.Date || form == timetext.Day {
+			t.AddDates(at.Unix())
 		}
 		*given.text = window.FormatTime(at.Unix())
 	}
-	return zone, nil
+	return nil
+}
+
+// AddDates records Unix times that stand for dates, and so may move to midnight UTC.
+func (t *Times) AddDates(starts ...int64) {
+	for _, start := range starts {
+		year, month, day := time.Unix(start, 0).In(cmp.Or(t.zone, time.Local)).Date()
+		offset := int32(time.Date(year, month, day, 0, 0, 0, 0, time.UTC).Unix() - start)
+		if offset != 0 && !slices.Contains(t.dateOffsets, offset) {
+			t.dateOffsets = append(t.dateOffsets, offset)
+		}
+	}
+}
+
+// DateOffsets returns window.Query.DateOffsets for the dates and the period that have been read.
+func (t *Times) DateOffsets() []int32 { return t.dateOffsets }
+
+// RequireZones rejects a time without a zone, unless --tz is given, or the local zone is UTC from that time and the
+// present on. A command that removes data without a prompt calls it before ResolveTimes.
+func (t *Times) RequireZones(now time.Time) error {
+	local := window.ZoneOf(time.Local)
+	if t.zone != nil || local.IsUTC() {
+		return nil
+	}
+
+	last := local.Offsets[len(local.Offsets)-1]
+	for _, given := range t.times {
+		if at, ok := given.readAsUTC(now); ok && (last.Seconds != 0 || last.From > min(at.Unix(), now.Unix())) {
+			return Usagef("%s %q has no zone, which --yes needs because %s is not always UTC; "+
+				"choose with --tz local or --tz UTC; nothing was changed", given.name, *given.text, zoneName(time.Local))
+		}
+	}
+	return nil
 }
 
 // readAsUTC returns false if the time is invalid, or does not depend on a zone.
@@ -171,62 +172,29 @@ func (t timeText) readAsUTC(now time.Time) (time.Time, bool) {
 	return at, err == nil && (form == timetext.Local || form == timetext.Date || form == timetext.Day || form == timetext.Clock)
 }
 
-// describeZonelessTimes returns one sentence on all times that would mean something else in the local zone, or "" if
-// there are none or --tz has settled it.
-func (t *Times) describeZonelessTimes(now time.Time) string {
-	if t.zone != nil {
-		return ""
-	}
-
-	var first string
-	var others []string
-
-	for _, given := range t.times {
-		utc, ok := given.readAsUTC(now)
-		if !ok {
-			continue
-		}
-
-		local, _, err := timetext.Read(*given.text, now, time.Local)
-		localReading := local.Format(tableTimeLayout)
-		if err != nil { // the local clocks skip that time, or show it twice
-			localReading = utc.Format(time.DateTime)
-		}
-
-		switch {
-		case err == nil && local.Equal(utc):
-		case first == "":
-			first = fmt.Sprintf("%s %q has no zone, so it means %s UTC (%s) and not %s in %s", given.name, *given.text,
-				utc.Format(time.DateTime), utc.Local().Format(tableTimeLayout), localReading, zoneName(time.Local))
-		default:
-			others = append(others, given.name)
-		}
-	}
-
-	if first == "" {
-		return ""
-	}
-	if len(others) > 0 {
-		first += "; likewise " + strings.Join(others, ", ")
-	}
-	return first + "; choose with --tz local or --tz UTC"
-}
-
-// ReadQuery parses a query request. Its calendar and its steps of whole days follow the zone in which its
-// times are read. It warns of steps and hours that are probably mistaken.
+// ReadQuery parses a query request. It warns of steps and hours that are probably mistaken.
 func (t *Times) ReadQuery(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
-	zone, err := t.resolve(now, api.CalendarField(r) != "")
-	if err != nil {
+	if err := t.ResolveTimes(now); err != nil {
 		return window.Query{}, err
 	}
 
-	q, err := api.QueryIn(r, now, zone)
+	// An unknown local zone stops only a query that depends on it.
+	zone, zoneErr := t.Zone()
+	q, err := api.QueryIn(r, now, cmp.Or(zone, time.UTC))
 	if err != nil {
 		return q, err
 	}
-	if q.UsesCalendar() && !q.Zone.IsUTC() {
+	if zoneErr != nil && (q.UsesCalendar() || q.Step >= window.Day.Duration()) {
+		return q, zoneErr
+	}
+
+	if !q.Zone.IsUTC() {
 		q.Zone.Name = zoneName(zone)
 	}
+	if q.Period != "" {
+		t.AddDates(q.Span.From, q.Span.To)
+	}
+	q.DateOffsets = t.dateOffsets
 
 	isRelative := func(text string) bool {
 		written, _ := api.ReadSpan(text, now, zone) // QueryIn has accepted it
@@ -250,23 +218,6 @@ func (t *Times) warnOnce(warning string) {
 	}
 }
 
-// ReadQueryWithLocalDays is ReadQuery for the commands whose days are also local if nothing else gives a
-// zone, and --from is written with the local UTC offset.
-func (t *Times) ReadQueryWithLocalDays(r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
-	q, err := t.ReadQuery(r, now)
-	if err != nil || t.zone != nil || q.UsesCalendar() || r.From == "" {
-		return q, err
-	}
-
-	from, form, err := timetext.Read(r.From, now, time.UTC)
-	_, offset := from.Zone()
-	// A "Z" suffix means UTC, even if the local offset is also zero on that day.
-	if _, local := from.Local().Zone(); form == timetext.Zoned && from.Location() != time.UTC && offset == local {
-		q.Zone = window.ZoneOf(time.Local)
-	}
-	return q, err
-}
-
 // Period is the value of --period. The zero value stands for a window without one.
 type Period struct {
 	Name window.CalendarPeriod // absolute
@@ -275,7 +226,7 @@ type Period struct {
 }
 
 // ReplacePeriod is ResolveTimes for a command whose only calendar flag is --period. It replaces that flag by
-// --from and --to, so the period is widened to whole buckets like any span. offset is the value of --offset.
+// --from and --to, which are dates. offset is the value of --offset.
 func (t *Times) ReplacePeriod(now time.Time, offset string) (Period, error) {
 	if *t.period == "" {
 		return Period{}, t.ResolveTimes(now)

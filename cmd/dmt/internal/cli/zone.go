@@ -23,16 +23,25 @@ func isTZUnread() bool {
 	return value != "" && value != "UTC" && time.Local.String() == "UTC"
 }
 
+// posixRule matches the names and offsets of a POSIX rule. Go checks only the dates after them, and would take
+// Asia/Kolkata+05:30 for a zone west of Greenwich.
+var posixRule = lazy.Regexp(`^` + posixName + posixOffset + `(` + posixName + `(` + posixOffset + `)?(,.*)?)?$`)
+
+const (
+	posixName   = `([A-Za-z]{3,}|<[A-Za-z0-9+-]{3,}>)`
+	posixOffset = `[+-]?([01]?\d|2[0-4])(:[0-5]?\d){0,2}`
+)
+
 // AdoptPOSIXZone makes a rule in TZ, such as JST-9, the local zone, as the C library does. It must be called before
 // any other goroutine uses the local zone.
 func AdoptPOSIXZone() {
-	if !isTZUnread() {
+	rule := strings.TrimPrefix(os.Getenv("TZ"), ":")
+	if !isTZUnread() || !posixRule().MatchString(rule) {
 		return
 	}
 
 	// Go reads such a rule only at the end of a zone file (RFC 9636). This one has an empty block of version 1, and then
 	// one unnamed zone, which applies if the rule is invalid.
-	rule := os.Getenv("TZ")
 	header := "TZif2" + strings.Repeat("\x00", 31)
 	file := header + strings.Repeat("\x00", 8) + header + "\x00\x00\x00\x01\x00\x00\x00\x01" + strings.Repeat("\x00", 7) + "\n" + rule + "\n"
 
@@ -87,14 +96,14 @@ func formatZoneFlag(l *time.Location) string {
 
 var utcTime = lazy.Regexp(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ`)
 
-// inZoneOfFlag rewrites the UTC times in a member's message in the zone of --tz, if that is set. The member knows
-// the zone only if the request has a calendar.
+// inZoneOfFlag rewrites the UTC times in a member's message in the zone of --tz, or else the local one. The member
+// knows the zone only if the request has a calendar.
 func inZoneOfFlag(cmd *cobra.Command, message string) string {
 	f := cmd.Flags().Lookup("tz")
-	if f == nil || !f.Changed {
+	if f == nil {
 		return message
 	}
-	location, err := parseZoneFlag(f.Value.String())
+	location, err := ParseLocation(f.Value.String())
 	if err != nil {
 		return message
 	}

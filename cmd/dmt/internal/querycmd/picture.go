@@ -114,8 +114,11 @@ func SetPlotStep(r *dmtv1.QueryRequest, step string) error {
 // ReadPlotQuery parses the request for a plot over time. Its span is absolute, because the automatic step must
 // be chosen for the same span that is queried.
 func ReadPlotQuery(t *cli.Times, r *dmtv1.QueryRequest, now time.Time) (window.Query, error) {
-	q, err := t.ReadQueryWithLocalDays(r, now)
+	q, err := t.ReadQuery(r, now)
 	if err != nil {
+		return q, err
+	}
+	if _, err := t.Zone(); err != nil { // an automatic step may have whole days
 		return q, err
 	}
 

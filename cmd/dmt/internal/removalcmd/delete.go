@@ -47,9 +47,8 @@ Deleting a node's older values can permanently lower the resolution of all nodes
 prompt names such spans. With --yes, the delete is rejected unless it has
 --allow-coarsening.
 
-A time without a zone is in UTC, unless --tz names a zone; "dmt load" reads such times as
-local. The prompt and --dry-run show the window in local time too. With --yes, such a time
-needs --tz if the local zone is not UTC.
+A time without a zone is local, unless --tz names a zone. With --yes, such a time needs
+--tz, unless the local zone is UTC all year.
 
 The window must start and end on bucket boundaries. Otherwise it is rejected, and the
 error suggests the nearest valid window. --align outward and --last use that window
@@ -63,7 +62,7 @@ Delete asks for confirmation on a terminal; scripts must pass --yes. docs/deleti
 explains the effect on fleet-wide results, and how far back single nodes can be deleted.`,
 		Example: `  dmt delete latency_us --node web-7 --last 1h
   dmt delete latency_us --node 'canary-*' --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --yes
-  dmt delete latency_us --from 2026-11-23T09:00 --to 2026-11-23T10:00 --tz local
+  dmt delete latency_us --from 2026-11-23T09:00 --to 2026-11-23T10:00
   dmt delete latency_us --node web-7 --last 10m --max-values 5000 --yes
   dmt delete latency_ms --yes
   dmt delete 'paths_us{*}' --yes`,

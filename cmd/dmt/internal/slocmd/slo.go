@@ -110,6 +110,9 @@ func runSLO(ctx context.Context, s cli.Streams, a *sloArgs) error {
 	if err != nil {
 		return err
 	}
+	if _, err := a.Zone(); err != nil { // the report of gaps counts days
+		return err
+	}
 	if len(q.Counts) != 1 {
 		return cli.Usagef("got %d ranges of good values; pass exactly one of --at-most, --below and --between", len(q.Counts))
 	}

@@ -101,10 +101,7 @@ func (s sloSheet) leadingCells(kind string, of sloTotal, span window.Span) cli.R
 // zoneOfDays returns the zone in which to date an end of a row. A UTC day keeps its date, or a month of old
 // buckets would begin on the last day of the month before.
 func (s sloSheet) zoneOfDays(end int64) *time.Location {
-	r := s.report
-	hasUTCDays := r.query.Zone.IsUTC() && (r.query.Step == 0 || r.query.Step >= 24*time.Hour)
-	hasMoved := r.answer.UTCUntil != 0 && end <= r.answer.UTCUntil
-	if (hasUTCDays || hasMoved) && window.Day.Floor(end) == end {
+	if until := s.report.answer.UTCUntil; until != 0 && end <= until && window.Day.Floor(end) == end {
 		return time.UTC
 	}
 	return s.output.Location()

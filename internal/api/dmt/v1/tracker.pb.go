@@ -2855,7 +2855,10 @@ type QueryRequest struct {
 	PresenceOnly *bool `protobuf:"varint,41,opt,name=presence_only,json=presenceOnly,proto3,oneof" json:"presence_only,omitempty"`
 	// With step: omits the results of all other series. Unlike nodes or a narrower selector, it changes neither
 	// the steps nor the window. At most 1,000.
-	OnlySeries    []*ResultSeries `protobuf:"bytes,42,rep,name=only_series,json=onlySeries,proto3" json:"only_series,omitempty"`
+	OnlySeries []*ResultSeries `protobuf:"bytes,42,rep,name=only_series,json=onlySeries,proto3" json:"only_series,omitempty"`
+	// The UTC offsets, in seconds, of ends of the window that stand for dates. Where such an end would split a bucket,
+	// it moves to midnight UTC like the end of a period. Otherwise the window is widened.
+	DateOffsets   []int32 `protobuf:"zigzag32,43,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3145,6 +3148,13 @@ func (x *QueryRequest) GetPresenceOnly() bool {
 func (x *QueryRequest) GetOnlySeries() []*ResultSeries {
 	if x != nil {
 		return x.OnlySeries
+	}
+	return nil
+}
+
+func (x *QueryRequest) GetDateOffsets() []int32 {
+	if x != nil {
+		return x.DateOffsets
 	}
 	return nil
 }
@@ -5921,8 +5931,10 @@ type SketchesRequest struct {
 	// As in QueryRequest.
 	NodeSyntax *string `protobuf:"bytes,12,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	// As in QueryRequest, but the period is widened to whole buckets like from and to.
-	Period        string `protobuf:"bytes,13,opt,name=period,proto3" json:"period,omitempty"`
-	Tz            string `protobuf:"bytes,14,opt,name=tz,proto3" json:"tz,omitempty"`
+	Period string `protobuf:"bytes,13,opt,name=period,proto3" json:"period,omitempty"`
+	Tz     string `protobuf:"bytes,14,opt,name=tz,proto3" json:"tz,omitempty"`
+	// As in QueryRequest.
+	DateOffsets   []int32 `protobuf:"zigzag32,15,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6053,6 +6065,13 @@ func (x *SketchesRequest) GetTz() string {
 		return x.Tz
 	}
 	return ""
+}
+
+func (x *SketchesRequest) GetDateOffsets() []int32 {
+	if x != nil {
+		return x.DateOffsets
+	}
+	return nil
 }
 
 type SketchesResponse struct {
@@ -7507,8 +7526,10 @@ type OutliersRequest struct {
 	// As in QueryRequest.
 	Partial *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	// As in QueryRequest, but the period is widened to whole buckets like from and to.
-	Period        string `protobuf:"bytes,14,opt,name=period,proto3" json:"period,omitempty"`
-	Tz            string `protobuf:"bytes,15,opt,name=tz,proto3" json:"tz,omitempty"`
+	Period string `protobuf:"bytes,14,opt,name=period,proto3" json:"period,omitempty"`
+	Tz     string `protobuf:"bytes,15,opt,name=tz,proto3" json:"tz,omitempty"`
+	// As in QueryRequest.
+	DateOffsets   []int32 `protobuf:"zigzag32,16,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7653,6 +7674,13 @@ func (x *OutliersRequest) GetTz() string {
 		return x.Tz
 	}
 	return ""
+}
+
+func (x *OutliersRequest) GetDateOffsets() []int32 {
+	if x != nil {
+		return x.DateOffsets
+	}
+	return nil
 }
 
 type OutliersResponse struct {
@@ -8095,8 +8123,10 @@ type ExplainRequest struct {
 	BaseNodes  []string `protobuf:"bytes,17,rep,name=base_nodes,json=baseNodes,proto3" json:"base_nodes,omitempty"`
 	Partial    *bool    `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
 	// As in QueryRequest, but the period is widened to whole buckets like from and to. The default base is the period before.
-	Period        string `protobuf:"bytes,18,opt,name=period,proto3" json:"period,omitempty"`
-	Tz            string `protobuf:"bytes,19,opt,name=tz,proto3" json:"tz,omitempty"`
+	Period string `protobuf:"bytes,18,opt,name=period,proto3" json:"period,omitempty"`
+	Tz     string `protobuf:"bytes,19,opt,name=tz,proto3" json:"tz,omitempty"`
+	// As in QueryRequest.
+	DateOffsets   []int32 `protobuf:"zigzag32,20,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8269,6 +8299,13 @@ func (x *ExplainRequest) GetTz() string {
 		return x.Tz
 	}
 	return ""
+}
+
+func (x *ExplainRequest) GetDateOffsets() []int32 {
+	if x != nil {
+		return x.DateOffsets
+	}
+	return nil
 }
 
 // The counts of an ExplainResponse are exact and its intervals certified. The verdict and the choice and
@@ -16706,7 +16743,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x11ImportLoadRequest\"S\n" +
 	"\x12ImportLoadResponse\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12\x12\n" +
-	"\x04busy\x18\x02 \x01(\bR\x04busyJ\x04\b\x03\x10\x04\"\x95\b\n" +
+	"\x04busy\x18\x02 \x01(\bR\x04busyJ\x04\b\x03\x10\x04\"\xb8\b\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -16748,7 +16785,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x10missing_clusters\x18( \x03(\tR\x0fmissingClusters\x12(\n" +
 	"\rpresence_only\x18) \x01(\bH\x03R\fpresenceOnly\x88\x01\x01\x125\n" +
 	"\vonly_series\x18* \x03(\v2\x14.dmt.v1.ResultSeriesR\n" +
-	"onlySeriesB\t\n" +
+	"onlySeries\x12!\n" +
+	"\fdate_offsets\x18+ \x03(\x11R\vdateOffsetsB\t\n" +
 	"\a_closedB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
@@ -17022,7 +17060,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x120\n" +
 	"\x05first\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
 	"\x04last\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x18\n" +
-	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\xf9\x02\n" +
+	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\x9c\x03\n" +
 	"\x0fSketchesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -17039,7 +17077,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vnode_syntax\x18\f \x01(\tH\x00R\n" +
 	"nodeSyntax\x88\x01\x01\x12\x16\n" +
 	"\x06period\x18\r \x01(\tR\x06period\x12\x0e\n" +
-	"\x02tz\x18\x0e \x01(\tR\x02tzB\x0e\n" +
+	"\x02tz\x18\x0e \x01(\tR\x02tz\x12!\n" +
+	"\fdate_offsets\x18\x0f \x03(\x11R\vdateOffsetsB\x0e\n" +
 	"\f_node_syntax\"\xb9\x02\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
@@ -17174,7 +17213,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fhidden_words\x18\f \x01(\fH\x01R\vhiddenWords\x88\x01\x01B\n" +
 	"\n" +
 	"\b_clusterB\x0f\n" +
-	"\r_hidden_words\"\xbd\x03\n" +
+	"\r_hidden_words\"\xe0\x03\n" +
 	"\x0fOutliersRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -17193,7 +17232,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"nodeSyntax\x88\x01\x01\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12\x16\n" +
 	"\x06period\x18\x0e \x01(\tR\x06period\x12\x0e\n" +
-	"\x02tz\x18\x0f \x01(\tR\x02tzB\x06\n" +
+	"\x02tz\x18\x0f \x01(\tR\x02tz\x12!\n" +
+	"\fdate_offsets\x18\x10 \x03(\x11R\vdateOffsetsB\x06\n" +
 	"\x04_topB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
@@ -17243,7 +17283,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
-	"\v_open_above\"\xc8\x04\n" +
+	"\v_open_above\"\xeb\x04\n" +
 	"\x0eExplainRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -17269,7 +17309,8 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"base_nodes\x18\x11 \x03(\tR\tbaseNodes\x12\x1d\n" +
 	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12\x16\n" +
 	"\x06period\x18\x12 \x01(\tR\x06period\x12\x0e\n" +
-	"\x02tz\x18\x13 \x01(\tR\x02tzB\v\n" +
+	"\x02tz\x18\x13 \x01(\tR\x02tz\x12!\n" +
+	"\fdate_offsets\x18\x14 \x03(\x11R\vdateOffsetsB\v\n" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
