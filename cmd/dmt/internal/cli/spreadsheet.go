@@ -22,7 +22,7 @@ func (o *Output) SpreadsheetFlag(cmd *cobra.Command, contents string) {
 			return Usagef("--spreadsheet prints CSV, and cannot be combined with -o value")
 		default:
 			o.Format = "csv"
-			if _, err := o.Zone(); !o.UTC { // its times have no offset that would show a wrong zone
+			if _, err := o.Zone(); err != nil && !o.UTC { // its times have no offset that would show a wrong zone
 				return err
 			}
 		}
