@@ -65,7 +65,7 @@ func ExampleClient_Query() {
 	}
 
 	answer, err := c.Query(ctx, window.Query{
-		Metric:  "latency_us{*}",
+		Metric:  "latency_us",
 		GroupBy: []string{"route"},
 		Span:    window.Between(yesterday, yesterday.Add(3*time.Hour)),
 		Step:    time.Hour,

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -215,7 +216,7 @@ func (f *fakeCluster) Query(_ context.Context, r *dmtv1.QueryRequest) (*dmtv1.Qu
 	if in := (*window.InputError)(nil); errors.As(err, &in) {
 		return nil, api.InputError(in)
 	}
-	sum, nodes := f.mergeMetric(string(q.Metric))
+	sum, nodes := f.mergeMetric(strings.TrimSuffix(r.GetMetric(), "{*}"))
 	ans := window.Answer{Metric: q.Metric, Span: window.Span{From: 0, To: 10}}
 	if sum == nil {
 		return nil, api.Error(connect.CodeNotFound, api.ErrorDetail{Reason: api.ReasonUnknownMetric, Field: "metric"}, "no such metric")

@@ -68,7 +68,7 @@ func TestFollower_LeavesDecisionsToTheLeader(t *testing.T) {
 			return n.checkAlreadyRemoved(t.Context(), "unknown")
 		})
 		f("beginRemoval", func(n *Node) error {
-			_, _, err := n.beginRemoval(t.Context(), Delete{Metric: "m", Nodes: []string{"worker[1]"}, NodeSyntax: window.AutoNodes})
+			_, _, err := n.beginRemoval(t.Context(), Delete{Metric: "m", Nodes: []string{"worker[1]"}, NodeSyntax: window.AutoNodes}, removeValues)
 			return err
 		})
 	})

@@ -3,7 +3,6 @@ package storage
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -68,9 +67,18 @@ type metricSelection struct {
 
 	// selected reads the metrics that match and are visible.
 	selected *familyReader
-	// candidates reads the visible metrics that can affect the result. For an open selector, these are
-	// all metrics of the name: if any of them has values, the query is not an "unknown metric" error.
+	// candidates reads the visible metrics that decide between an empty result and an "unknown metric" error. For an
+	// open selector, these are all metrics of the name. A read does not wait for the removal of those that it does not
+	// select, because it has no values either way.
 	candidates *familyReader
+}
+
+// describeCandidates returns a selector for the candidates.
+func (c *metricSelection) describeCandidates() string {
+	if isOpen(c.selector) {
+		return c.selector.Name()
+	}
+	return c.selector.String()
 }
 
 // isEmpty reports whether the selection has no name, as that of readCatalogue. No removal affects it, so
@@ -82,18 +90,12 @@ func (c *metricSelection) matches(m *metric) bool {
 	return c.selector.Match(m.nameWithLabels()) && (len(c.extraLabelConditions) == 0 || meetsAllConditions(m.nameWithLabels(), c.extraLabelConditions))
 }
 
-// isCandidate reports whether a resident metric can affect the result.
-func (c *metricSelection) isCandidate(m *metric) bool {
-	name, ok := strings.CutPrefix(m.family.name, c.quarantinedMetricPrefix)
-	return ok && name == c.selector.Name() && (isOpen(c.selector) || c.selector.Match(m.nameWithLabels()))
-}
-
 // dependsOn returns a function that reports whether the metric of a pending removal can affect the
 // result for a selection. A nil selection has all metrics. The function locks the catalogue.
 func (c *catalogue) dependsOn(s *metricSelection) func(number uint32) bool {
 	return func(number uint32) bool {
 		m := c.metricByNumber(number) // nil if the removal has ended, and the metric was then archived
-		return s == nil || m != nil && s.isCandidate(m)
+		return s == nil || m != nil && m.family.name == s.quarantinedMetricPrefix+s.selector.Name() && s.matches(m)
 	}
 }
 
@@ -102,17 +104,17 @@ func (u *unfinishedRemoval) mayAffect(s *metricSelection) bool {
 	if s == nil || s.selector.Name() != u.name() {
 		return s == nil
 	}
-	text, isClosed := s.selector.Metric()
-	if !isClosed {
-		return true // see metricSelection.candidates
-	}
 
-	sel := parseSelector(window.Metric(u.Metric))
-	own, _ := sel.Metric()
-	return !slices.ContainsFunc(text.Labels(), func(l window.Label) bool {
-		value, isFixed := labelValue(own.Labels(), l.Name)
-		rejects := func(c window.Condition) bool { return c.Label() == l.Name && !c.Match(l.Value) }
-		return isFixed && value != l.Value || slices.ContainsFunc(sel.Conditions(), rejects)
+	read := s.selector.Open().Conditions()
+	removed := parseSelector(window.Metric(u.Metric)).Open().Conditions()
+	return !rejectsValueOf(read, removed) && !rejectsValueOf(removed, read) && !rejectsValueOf(s.extraLabelConditions, removed)
+}
+
+// rejectsValueOf reports whether one of the conditions rejects a value that one of the others requires.
+func rejectsValueOf[C LabelCondition](conditions []C, others []window.Condition) bool {
+	return slices.ContainsFunc(others, func(other window.Condition) bool {
+		value, isFixed := other.Equals()
+		return isFixed && slices.ContainsFunc(conditions, func(c C) bool { return c.Label() == other.Label() && !c.Match(value) })
 	})
 }
 

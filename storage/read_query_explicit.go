@@ -252,7 +252,7 @@ func (q WindowsQuery) request(cluster Cluster, isInitialised bool) (req queryReq
 	for _, w := range q.Windows {
 		span.From, span.To = min(span.From, w.From), max(span.To, w.To)
 	}
-	req.query.Metric, req.query.Span, req.query.Step, req.query.Range = window.Metric(q.Name+"{*}"), span, 0, 0
+	req.query.Metric, req.query.Span, req.query.Step, req.query.Range = window.Metric(q.Name), span, 0, 0
 	if q.Query.UsesCalendar() {
 		return req, &window.InputError{Field: "windows", Reason: window.ReasonConflict, Message: "cannot be combined with a calendar"}
 	}

@@ -351,9 +351,9 @@ func (p *planner) checkMetricKnown() error {
 
 	quarantines, err := p.countQuarantines(allTime)
 	if quarantines > 0 {
-		return UnknownMetricError{Cause: fmt.Sprintf("%q: all of its values are quarantined", c.selector), AllQuarantined: true}
+		return UnknownMetricError{Cause: fmt.Sprintf("%q: all of its values are quarantined", c.describeCandidates()), AllQuarantined: true}
 	}
-	return cmp.Or(err, unknownMetricError(c.selector.String(), p.query.Quarantined))
+	return cmp.Or(err, unknownMetricError(c.describeCandidates(), p.query.Quarantined))
 }
 
 // alignmentError describes why a span violates window.Strict: it splits a retained bucket or has

@@ -122,8 +122,7 @@ func loadAll(t *testing.T, all []observation) *DB {
 	return db
 }
 
-// A selector that matches nothing still waits for deletes of its name, because they decide whether
-// the name is known.
+// A selector that matches nothing has an empty result as long as its name has values.
 func TestSelect_UnknownOnceItsNameIsDeleted(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta("m", "b", 0, 7))))
@@ -131,17 +130,18 @@ func TestSelect_UnknownOnceItsNameIsDeleted(t *testing.T) {
 	if a, err := db.Query(ctx, q); err != nil || len(a.Results) != 0 {
 		t.Errorf("a name with values: %+v, %v", a, err)
 	}
-	mustApply(t, db, deletion(3, 0, "m", allTime, "b")) // the delete is not flushed
+	mustApply(t, db, deletion(3, 0, "m", allTime, "b"))
+	mustFlush(t, db)
 	if a, err := db.Query(ctx, q); !errors.Is(err, window.ErrUnknownMetric) {
 		t.Errorf("a name without values: %+v, %v, want unknown metric", a, err)
 	}
 }
 
-func TestSelect_BareNameOfLabelledMetric(t *testing.T) {
+func TestSelect_UnknownLabelSetOfAKnownName(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta(`m{a="1"}`, "b", 0, 7), newDelta("mm", "b", 0, 7))))
 
-	for _, metric := range []window.Metric{"m", "x", `m{a="2"}`} {
+	for _, metric := range []window.Metric{"m{only}", "x", `m{a="2",only}`} {
 		_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric}))
 		want := UnknownMetricError{Cause: fmt.Sprintf("%q", metric)}
 		if !errors.Is(err, window.ErrUnknownMetric) || !errors.Is(err, want) {

@@ -188,11 +188,7 @@ func (v *view) checkVisible(ctx context.Context) error {
 		return err
 	}
 
-	sel, quarantined := c.selector, c.quarantinedMetricPrefix != ""
-	if isOpen(sel) {
-		return unknownMetricError(sel.Name(), quarantined)
-	}
-	return unknownMetricError(sel.String(), quarantined)
+	return unknownMetricError(c.describeCandidates(), c.quarantinedMetricPrefix != "")
 }
 
 // unknownMetricError returns the error for a metric without values, or without quarantined values

@@ -107,10 +107,11 @@ func TestCensus_DropsDeletedMetrics(t *testing.T) {
 func TestChangedAt_TracksIngestsAndDeletes(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "state.db")
 	db := mustOpen(t, path, manualFlush(t))
-	f := func(metric window.Metric, want uint64) {
+	f := func(selector string, want uint64) {
 		t.Helper()
-		if got, err := db.ChangedAt(metric); err != nil || got != want {
-			t.Errorf("ChangedAt(%q) = %d, %v, want %d", metric, got, err, want)
+		sel, _ := window.ParseSelector(selector)
+		if got, err := db.ChangedAt(sel); err != nil || got != want {
+			t.Errorf("ChangedAt(%q) = %d, %v, want %d", selector, got, err, want)
 		}
 	}
 	mustApply(t, db, initEntry())
@@ -120,7 +121,8 @@ func TestChangedAt_TracksIngestsAndDeletes(t *testing.T) {
 	mustApply(t, db, &Entry{Index: 7, Term: 1, ClockMs: 2000, Kind: KindTick})
 	f("m", 5)
 	f("o", 6)
-	f("", 6)
+	f("m{only}", 5)
+	f(`m{a="1",only}`, 0)
 	mustApply(t, db, deletion(8, 2000, "m", allTime, "a"))
 	f("m", 8)
 	f("o", 6)

@@ -40,7 +40,7 @@ func TestReports_ShowNoSeriesWithoutValues(t *testing.T) {
 		}
 		for _, metric := range []window.Metric{"idle", "idle{*}", `idle{i="1"}`} {
 			_, err := db.Query(ctx, checkedQuery(t, window.Query{Metric: metric}))
-			want := fmt.Sprintf("%q: %v", metric, window.ErrUnknownMetric)
+			want := fmt.Sprintf("%q: %v", metric.Name(), window.ErrUnknownMetric)
 			if !errors.Is(err, window.ErrUnknownMetric) || err.Error() != want {
 				t.Errorf("Query(%s) = %v, want %s, without advice", metric, err, want)
 			}

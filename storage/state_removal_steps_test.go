@@ -260,6 +260,41 @@ func TestRemovalSteps_OnlyAffectedReadersWait(t *testing.T) {
 	})
 }
 
+// Between any two steps, a read of other label sets of the name has its whole result at once.
+func TestRemovalSteps_HoldUpNoReadOfOtherLabelSets(t *testing.T) {
+	for _, command := range []*Entry{deletion(0, 0, `m{route="b",*}`, allTime, "a"), quarantine(0, 0, false, `m{route=~"b|c"}`, allTime)} {
+		synctest.Test(t, func(t *testing.T) {
+			db := newStepsDB(t, 0)
+			defer db.Close()
+
+			const perRoute = MaxStepMetrics + 50
+			var deltas []Delta
+			for i := range 2 * perRoute {
+				deltas = append(deltas, newDelta(fmt.Sprintf(`m{i="%d",route="%c"}`, i/2, 'a'+i%2), "a", epoch.Unix(), 1))
+			}
+			db.apply(marked(0, 0, Marked{Deltas: deltas}))
+			mustFlush(t, db.DB)
+
+			// A read that waits for a step would block the bubble, and one that flushes would end the pending removals.
+			check := func(*RemovalStep) {
+				pending := db.Removing()
+				for _, selector := range []string{`m{route="a"}`, `m{route="a",i=~".+"}`} {
+					if got, err := db.count(ctx, selector); got != perRoute || err != nil || db.Removing() != pending {
+						t.Errorf("count of %s = %d, %v, and %d of %d removals are left; want %d and all", selector, got, err, db.Removing(), pending, perRoute)
+					}
+				}
+			}
+			db.begin(command)
+			check(nil)
+			db.finish(check)
+
+			if got, err := db.count(ctx, "m"); got != perRoute || err != nil {
+				t.Errorf("count of m = %d, %v, want %d", got, err, perRoute)
+			}
+		})
+	}
+}
+
 func TestRemovalSteps_OneCommandForEachName(t *testing.T) {
 	db := newStepsDB(t, 3)
 	db.begin(deletion(0, 0, `m{i="0"}`, allTime))

@@ -114,7 +114,7 @@ func TestRemoval_IsAChangeFromItsEntryOn(t *testing.T) {
 		db.apply(e)
 		other.apply(&Entry{Kind: KindTick})
 
-		if got, err := db.ChangedAt(`m{i="0"}`); got != e.Index || err != nil {
+		if got, err := db.ChangedAt(parseSelector(`m{i="0"}`)); got != e.Index || err != nil {
 			t.Errorf("in steps: %v: ChangedAt = %d, %v, want %d", inSteps, got, err, e.Index)
 		}
 		if !db.hasDataToFlush() {

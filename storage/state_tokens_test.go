@@ -86,7 +86,7 @@ func TestVisible_HidesMetrics(t *testing.T) {
 	if err != nil || len(a.Results) != 1 || a.Results[0].Count != 1 {
 		t.Errorf("lat{*}: %+v, %v, want the one value that is visible", a, err)
 	}
-	for _, m := range []string{"salary", "salary{*}", `lat{a="2"}`} {
+	for _, m := range []string{"salary", "salary{only}", `lat{a="2",only}`} {
 		_, hidden := ask(ctx, m)
 		_, missing := ask(ctx, strings.Replace(m, "a", "zz", 1))
 		if !errors.Is(hidden, window.ErrUnknownMetric) || !errors.Is(missing, window.ErrUnknownMetric) ||

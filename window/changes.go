@@ -86,8 +86,12 @@ func (q ChangesQuery) Matcher() (NodeMatcher, error) {
 
 		patterns[i] = pattern
 		if hasConditions {
-			if _, err := ParseSelector("name{" + conditions); err != nil {
+			sel, err := ParseSelector("name{" + conditions)
+			if err != nil {
 				return NodeMatcher{}, InField(err, field)
+			}
+			if sel.metric != "" {
+				return NodeMatcher{}, inputErrorf(field, ReasonBadMetric, `a search covers all label sets that meet its conditions: omit "only"`)
 			}
 			patterns[i] = cmp.Or(pattern, "*")
 		}

@@ -81,7 +81,7 @@ func TestNewSelector_AgreesWithTheParser(t *testing.T) {
 		for _, c := range conditions {
 			text += c.String() + ","
 		}
-		want, wantErr := ParseSelector(text + "*}")
+		want, wantErr := ParseSelector(strings.TrimSuffix(text, ",") + "}")
 
 		given := slices.Clone(conditions)
 		got, err := NewSelector("m", conditions...)
@@ -103,7 +103,7 @@ func TestNewSelector_RejectsSyntaxInNames(t *testing.T) {
 }
 
 func TestSelector_OpenAllowsFurtherLabels(t *testing.T) {
-	for text, want := range map[string]string{"": "", "m": "m{*}", `m{b="",a="x"}`: `m{a="x",b="",*}`, `m{a!="y"}`: `m{a!="y"}`} {
+	for text, want := range map[string]string{"": "", "m{only}": "m", `m{b="",a="x",only}`: `m{a="x",b=""}`, `m{a!="y"}`: `m{a!="y"}`} {
 		sel, _ := ParseSelector(text)
 		if got := sel.Open(); got.String() != want || got.Match(`m{a="x",c="z"}`) != (text != "") {
 			t.Errorf("Open(%s) = %s, want %s, which matches further labels", text, got, want)

@@ -56,11 +56,11 @@ func TestSelector_MatchResourceLabels(t *testing.T) {
 			t.Errorf("%s selects %s, %v, want %s", selector, got, err, want)
 		}
 	}
-	f(`m`, bare)
-	f(`m{route="/a"}`, plain, cart)
-	f(`m{job="cart",route="/a"}`, cart)
-	f(`m{job="cron",route="/a"}`, shadowed)
-	f(`m{__res_job="",route="/a"}`, plain)
+	f(`m{only}`, bare)
+	f(`m{route="/a",only}`, plain, cart)
+	f(`m{job="cart",route="/a",only}`, cart)
+	f(`m{job="cron",route="/a",only}`, shadowed)
+	f(`m{__res_job="",route="/a",only}`, plain)
 	f(`m{job="cart",*}`, cart)
 	f(`m{__res_job="cart",*}`, cart, shadowed)
 	f(`m{job!="cart"}`, plain, shadowed, bare)
@@ -71,7 +71,7 @@ func TestSelector_MatchResourceLabels(t *testing.T) {
 func checkSelectsItself(t *testing.T, m Metric) {
 	t.Helper()
 	for _, text := range []Metric{m, m.Short(), m.WithoutResource()} {
-		if sel, err := ParseSelector(string(text)); err != nil || !sel.Match(m) {
+		if sel, err := ParseSelector(string(text.Only())); err != nil || !sel.Match(m) {
 			t.Fatalf("selector %s does not select %s (error: %v)", text, m, err)
 		}
 	}
@@ -101,11 +101,24 @@ func TestMetric_ShortFormsSelectTheMetric(t *testing.T) {
 	}
 }
 
+// The check of a removal compares only the numbers of matches, which needs this.
+func TestSelector_OnlyNeverSelectsMore(t *testing.T) {
+	r := rand.New(rand.NewPCG(5, 6))
+	for range 20000 {
+		text, m := randomMetric(t, r, "a", "__res_a", "b"), randomMetric(t, r, "a", "b", "__res_a", "__res_b")
+		open, _ := ParseSelector(string(text))
+		single, _ := ParseSelector(string(text.Only()))
+		if single.Match(m) && !open.Match(m) {
+			t.Fatalf("%s selects %s, but %s does not", single, m, open)
+		}
+	}
+}
+
 func TestSelector_WithoutResourceLabelsSelectsByIdentity(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	for range 5000 {
 		text, m := randomMetric(t, r, "a", "b"), randomMetric(t, r, "a", "b")
-		if sel, err := ParseSelector(string(text)); err != nil || sel.Match(m) != (text == m) {
+		if sel, err := ParseSelector(string(text.Only())); err != nil || sel.Match(m) != (text == m) {
 			t.Fatalf("%s selects %s: %v, %v, want %v", text, m, sel.Match(m), err, text == m)
 		}
 	}

@@ -22,12 +22,22 @@ func TestParseSelector_CanonicalText(t *testing.T) {
 			t.Errorf("ParseSelector(%s) is one metric: %v, want %v", text, got, one)
 		}
 	}
-	// A selector with only = conditions names a single metric.
-	f("m", "m", true)
-	f("m{}", "m", true)
-	f(`m{ b = "2" , a="1"}`, `m{a="1",b="2"}`, true)
-	f(`m{a="*"}`, `m{a="*"}`, true)
-	// A * or another operator also matches metrics with further labels.
+	// Only the final word "only" names a single metric.
+	f("m{only}", "m{only}", true)
+	f(`m{ b = "2" , a="1", only }`, `m{a="1",b="2",only}`, true)
+	f(`m{only="1",only}`, `m{only="1",only}`, true)
+	f(`m{only="1"}`, `m{only="1"}`, false)
+	f(`m{only_one="only"}`, `m{only_one="only"}`, false)
+	f("m", "m", false)
+	f("m{}", "m", false)
+	f(`m{ b = "2" , a="1"}`, `m{a="1",b="2"}`, false)
+	f(`m{a="*"}`, `m{a="*"}`, false)
+
+	// The longest name has no room for braces as a metric.
+	longest := strings.Repeat("m", MaxMetricBytes)
+	f(longest+"{only}", longest+"{only}", true)
+
+	// A * stays where a removal needs it.
 	f("m{*}", "m{*}", false)
 	f("m{ * }", "m{*}", false)
 	f(`m{b="2", a="1" ,* }`, `m{a="1",b="2",*}`, false)
@@ -57,7 +67,9 @@ func TestParseSelector_ErrorsDescribeTheProblem(t *testing.T) {
 	// the parentheses added for anchoring must not balance this pattern
 	f(`m{a=~"x)(y"}`, ReasonBadPattern, "unexpected )")
 	f(`m{a=~"\\1"}`, ReasonBadPattern, "invalid escape")
-	f(`m{a="1",a="2"}`, ReasonBadMetric, "given twice")
+	f(`m{a="1",a="2",only}`, ReasonBadMetric, "given twice")
+	f(`m{only,a="1"}`, ReasonBadMetric, "after only, which must come last")
+	f(`m{a!="1",only}`, ReasonBadMetric, "no operator but =")
 	f(`m{a!="1"}x`, ReasonBadMetric, "after the closing brace")
 	f(`m{a!="1"`, ReasonBadMetric, "no comma or closing brace")
 	f(`m{a=~"`+strings.Repeat("x", MaxPatternBytes+1)+`"}`, ReasonTooLong, "at most 512")
@@ -85,8 +97,10 @@ func TestSelector_Match(t *testing.T) {
 			t.Errorf("%s matches %s, want %s", selector, got, want)
 		}
 	}
-	f("m", "m")
-	f(`m{a="1"}`, `m{a="1"}`)
+	f("m{only}", "m")
+	f(`m{a="1",only}`, `m{a="1"}`)
+	f("m", "m", `m{a="1"}`, `m{a="1",b="x"}`, `m{a="12"}`, `m{b="x"}`)
+	f(`m{a="1"}`, `m{a="1"}`, `m{a="1",b="x"}`)
 	f("m{*}", "m", `m{a="1"}`, `m{a="1",b="x"}`, `m{a="12"}`, `m{b="x"}`)
 	f(`m{a="1",*}`, `m{a="1"}`, `m{a="1",b="x"}`)
 	f(`m{a="",*}`, "m", `m{b="x"}`)              // a missing label matches as an empty value
@@ -157,6 +171,7 @@ func FuzzParseSelector(f *testing.F) {
 	for _, s := range []string{"m", "m{*}", `m{a="1",*}`, `m{a=~"x.*",b!~"[y",c!="z"}`, `m{a=~"(a{9}){9}"}`, "m{a!=\"\\n\"}", `m{`, `m{__res_a="1",b="y"}`} {
 		f.Add(s)
 	}
+	f.Add(`m{only="",b="y", only}`)
 	f.Fuzz(func(t *testing.T, s string) {
 		sel, err := ParseSelector(s)
 		if err != nil {
@@ -170,9 +185,8 @@ func FuzzParseSelector(f *testing.F) {
 		if err != nil || again.String() != sel.String() || len(sel.String()) > len(s) {
 			t.Fatalf("ParseSelector(%q) = %q, which parses back as %q, %v", s, sel, again, err)
 		}
-		m, one := sel.Metric()
-		if metric, err := ParseMetric(s); one != (err == nil) || one && metric != m {
-			t.Fatalf("ParseSelector(%q) is the metric %q, %v; ParseMetric returns %q, %v", s, m, one, metric, err)
+		if m, one := sel.Metric(); one && (string(m.Only()) != sel.String() || !sel.Match(m) || !sel.Open().Match(m)) {
+			t.Fatalf("ParseSelector(%q) = %s, which does not select its own metric %s", s, sel, m)
 		}
 		sel.Match(`m{a="1",b="y"}`)
 		sel.Match(`m{__res_a="1",b="y"}`)

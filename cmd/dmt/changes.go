@@ -19,6 +19,7 @@ import (
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
@@ -263,12 +264,12 @@ func (a *changesArgs) listChanges(changes []window.MetricChange, indexes []int) 
 	return cli.Printable(display.JoinFirst(lists.Map(indexes, func(i int) string {
 		c := changes[i]
 		size := display.MetricChange(c, plot.UnitOf(c.Name, c.Unit).IsTime())
-		return fmt.Sprintf("%s (%s %s)", display.ChangedSelector(c.Metric), size, a.describeTime(c.After.Span, c.HasEnded))
+		return fmt.Sprintf("%s (%s %s)", match.Plain(c.Metric), size, a.describeTime(c.After.Span, c.HasEnded))
 	})))
 }
 
 func (a *changesArgs) writeDisruption(b *strings.Builder, number int, d window.Disruption, changes []window.MetricChange) {
-	name := cli.Printable(display.ChangedSelector(d.Metric))
+	name := cli.Printable(match.Plain(d.Metric))
 	fmt.Fprintf(b, "\n%d. %s: %s %s\n", number, name, cli.Printable(display.DisruptionState(d)), a.describeTime(d.After.Span, d.HasEnded))
 
 	figure, before, after := display.DisruptionFigures(d)
@@ -285,7 +286,7 @@ func (a *changesArgs) writeDisruption(b *strings.Builder, number int, d window.D
 
 func (a *changesArgs) writeChange(b *strings.Builder, number int, c window.MetricChange) {
 	unit := plot.UnitOf(c.Name, c.Unit)
-	name := cli.Printable(display.ChangedSelector(c.Metric))
+	name := cli.Printable(match.Plain(c.Metric))
 	fmt.Fprintf(b, "\n%d. %s: %s %s\n", number, name, display.MetricChange(c, unit.IsTime()), a.describeTime(c.After.Span, c.HasEnded))
 
 	movement := func(before, after sketch.Estimate) string {

@@ -54,7 +54,7 @@ old pages take half of the member's free disk above its reserve.
 
 docs/load.md describes the line format.`,
 		Example: `  dmt export latency_us --last 1h
-  dmt export 'latency_us{*}' --save latency.jsonl
+  dmt export latency_us --save latency.jsonl
   dmt export latency_us --node 'web-*' --from 2026-11-23T10:00Z | gzip > web.jsonl.gz`,
 		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -29,7 +29,7 @@ func newNodesCmd(s cli.Streams) *cobra.Command {
 		Use:   "nodes METRIC",
 		Short: "List the nodes that reported a metric",
 		Long: `Nodes lists the nodes that reported a metric, with the number of values and the time
-range of each. A selector such as 'latency_us{*}' sums them over its label sets.
+range of each, summed over the selected label sets.
 
 The list is streamed. If the exit code is not 0, it may be incomplete.`,
 		Example:    "  dmt nodes latency_us\n  dmt nodes latency_us -o csv",

@@ -54,13 +54,12 @@ Times without a zone, steps of a day or more, --period, --hours, --except, --by 
 If the flags do not show which time the result covers, as with
 --period last-month, a note states it. --utc changes only how times are shown.
 
-docs/querying.md describes results, selectors such as 'name{*}', steps, counts and
-votes.`,
+docs/querying.md describes results, selectors, steps, counts and votes.`,
 		Example: `  dmt query latency_us --last 1h -q 0.5,0.9,0.99
   dmt query latency_us --node 'web-*' --by node --json
   dmt query latency_us --by node --sort p99 --top 3
   dmt query latency_us --last 90d --by hour
-  dmt query 'latency_us{*}' --last 7d --step 1d --group-by route -q p50,p99 --spreadsheet
+  dmt query latency_us --last 7d --step 1d --group-by route -q p50,p99 --spreadsheet
   dmt query latency_us --from 2026-01-01 --step month -q p99
   dmt query latency_us --period 2026-11 --hours 'Mon-Fri 09:00-17:00'`,
 		SuggestFor: []string{"quantile", "percentile", "median", "top", "promql"},

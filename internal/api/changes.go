@@ -11,6 +11,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -133,7 +134,7 @@ func metricChangeToProto(c window.MetricChange) *dmtv1.MetricChange {
 // ExplainCommand returns the words of the command that explains a change.
 func ExplainCommand(c window.MetricChange) []string {
 	return []string{
-		"dmt", "explain", string(c.Metric),
+		"dmt", "explain", match.Plain(c.Metric),
 		"-q", strconv.FormatFloat(c.Q, 'g', -1, 64),
 		"--from", window.FormatTime(c.After.Span.From),
 		"--to", window.FormatTime(c.After.Span.To),
@@ -238,7 +239,7 @@ func disruptionToProto(d window.Disruption) *dmtv1.Disruption {
 // DisruptionCommand returns the words of the command that shows the counts of a disruption: by the labels of its
 // failures, or else in steps.
 func DisruptionCommand(d window.Disruption) []string {
-	words := []string{"dmt", "query", string(d.Metric)}
+	words := []string{"dmt", "query", match.Plain(d.Metric)}
 	span := d.After.Span
 
 	if len(d.FailedLabels) > 0 {

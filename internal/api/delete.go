@@ -47,6 +47,7 @@ func DeletionFromProto(r *dmtv1.DeleteRequest, now time.Time) (Deletion, error) 
 // selectionRequest is implemented by requests that select values by metric, nodes and time.
 type selectionRequest interface {
 	GetMetric() string
+	GetOnly() bool
 	GetNodes() []string
 	GetNodeSyntax() string
 	GetLast() string
@@ -60,7 +61,7 @@ type selectionRequest interface {
 // whether the request selects every node.
 func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool, err error) {
 	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict, AllowCoarsening: r.GetAllowCoarsening()}
-	if d.Metric, err = CanonicalSelector(r.GetMetric()); err != nil {
+	if d.Metric, err = CanonicalSelector(SelectorOf(r, r.GetMetric())); err != nil {
 		return Deletion{}, false, err
 	}
 	if d.NodeSyntax, err = window.ParseNodeSyntax(r.GetNodeSyntax()); err != nil {

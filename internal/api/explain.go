@@ -9,6 +9,7 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -18,12 +19,12 @@ func ExplainFromProto(r *dmtv1.ExplainRequest, now time.Time) (window.ExplainQue
 	current := &dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(), Exclude: r.GetExclude(),
 		NodeSyntax: r.NodeSyntax, Vote: r.GetVote(), MaxShare: r.GetMaxShare(), Read: r.GetRead(), MaxStaleness: r.GetMaxStaleness(),
-		Period: r.GetPeriod(), Tz: r.GetTz(), DateOffsets: r.GetDateOffsets(),
+		Period: r.GetPeriod(), Tz: r.GetTz(), Only: r.Only, DateOffsets: r.GetDateOffsets(),
 	}
 	if r.Quantile != nil {
 		current.Quantiles = []float64{r.GetQuantile()}
 	}
-	q := window.ExplainQuery{BaseMetric: window.Metric(r.GetBaseMetric()), BaseNodes: r.GetBaseNodes()}
+	q := window.ExplainQuery{BaseMetric: window.Metric(SelectorOf(r, r.GetBaseMetric())), BaseNodes: r.GetBaseNodes()}
 	var errs [4]error
 	if q.Query, errs[0] = QueryFromProto(current, now); errs[0] != nil {
 		if in, ok := errors.AsType[*window.InputError](errs[0]); ok && in.Field == "quantiles[0]" {
@@ -49,7 +50,7 @@ func ExplainToProto(e window.ExplainQuery, now time.Time) *dmtv1.ExplainRequest 
 	r := &dmtv1.ExplainRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(), Exclude: q.GetExclude(),
 		NodeSyntax: q.NodeSyntax, Vote: q.GetVote(), MaxShare: q.GetMaxShare(), Read: q.GetRead(), MaxStaleness: q.GetMaxStaleness(),
-		BaseMetric: string(e.BaseMetric), DateOffsets: q.GetDateOffsets(),
+		BaseMetric: match.ToStored(e.BaseMetric), Only: q.Only, DateOffsets: q.GetDateOffsets(),
 	}
 	r.BaseNodes, _ = NodesToProto(e.NodeSyntax, e.BaseNodes)
 	if len(e.Quantiles) > 0 {

@@ -19,7 +19,7 @@ func OutliersFromProto(r *dmtv1.OutliersRequest, now time.Time) (window.Outliers
 	q, err := QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
 		Read: r.GetRead(), Align: r.GetAlign(), MaxStaleness: r.GetMaxStaleness(), Exclude: r.GetExclude(), Offset: r.GetOffset(),
-		NodeSyntax: r.NodeSyntax, Period: r.GetPeriod(), Tz: r.GetTz(), DateOffsets: r.GetDateOffsets(),
+		NodeSyntax: r.NodeSyntax, Period: r.GetPeriod(), Tz: r.GetTz(), Only: r.Only, DateOffsets: r.GetDateOffsets(),
 	}, now)
 	if err != nil {
 		return window.OutliersQuery{}, err
@@ -52,7 +52,7 @@ func OutliersToProto(o window.OutliersQuery, now time.Time) *dmtv1.OutliersReque
 	r := &dmtv1.OutliersRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(),
 		Read: q.GetRead(), Align: q.GetAlign(), MaxStaleness: q.GetMaxStaleness(), MinCount: o.MinCount,
-		Exclude: q.GetExclude(), Offset: q.GetOffset(), NodeSyntax: q.NodeSyntax, DateOffsets: q.GetDateOffsets(),
+		Exclude: q.GetExclude(), Offset: q.GetOffset(), NodeSyntax: q.NodeSyntax, Only: q.Only, DateOffsets: q.GetDateOffsets(),
 	}
 	if o.Top != 0 {
 		top := int32(max(math.MinInt32, min(o.Top, math.MaxInt32)))

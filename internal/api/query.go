@@ -7,6 +7,7 @@ import (
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/timetext"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -41,7 +42,7 @@ func QueryIn(r *dmtv1.QueryRequest, now time.Time, l *time.Location) (window.Que
 // without a time zone. The argument zone decides where the steps of a day or more begin.
 func queryFromProto(r *dmtv1.QueryRequest, now time.Time, l *time.Location, zone window.Zone) (window.Query, error) {
 	q := window.Query{
-		Metric:    window.Metric(r.GetMetric()),
+		Metric:    window.Metric(SelectorOf(r, r.GetMetric())),
 		Quantiles: r.GetQuantiles(),
 		Nodes:     r.GetNodes(),
 		Exclude:   r.GetExclude(),
@@ -156,7 +157,8 @@ func parsePositiveDuration(field, s string) (time.Duration, error) {
 // QueryToProto converts a query to its request. The query need not have been validated.
 func QueryToProto(q window.Query) *dmtv1.QueryRequest {
 	r := &dmtv1.QueryRequest{
-		Metric:    string(q.Metric),
+		Metric:    match.ToStored(q.Metric),
+		Only:      new(true),
 		Quantiles: q.Quantiles,
 		GroupBy:   q.GroupBy,
 		By:        formatBy(q),

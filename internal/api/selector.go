@@ -3,6 +3,7 @@ package api
 import (
 	"errors"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -39,4 +40,13 @@ func SelectorFromProto(text string) (window.Selector, error) {
 func CanonicalSelector(text string) (window.Metric, error) {
 	sel, err := window.ParseSelector(text)
 	return window.Metric(sel.String()), withSelectorText(err, text)
+}
+
+// SelectorOf returns the selector that a text of a request stands for. The Go client and the gateway send the selectors
+// of reads in the stored form with the field "only", which every release reads alike.
+func SelectorOf(r interface{ GetOnly() bool }, text string) string {
+	if r.GetOnly() {
+		return match.Plain(window.Metric(match.FromStored(text)))
+	}
+	return text
 }

@@ -17,7 +17,7 @@ func SketchesFromProto(r *dmtv1.SketchesRequest, now time.Time) (window.Query, e
 	q, err := QueryFromProto(&dmtv1.QueryRequest{
 		Metric: r.GetMetric(), Last: r.GetLast(), From: r.GetFrom(), To: r.GetTo(), Nodes: r.GetNodes(),
 		Read: r.GetRead(), Align: r.GetAlign(), MaxStaleness: r.GetMaxStaleness(), Exclude: r.GetExclude(), Offset: r.GetOffset(),
-		NodeSyntax: r.NodeSyntax, Period: r.GetPeriod(), Tz: r.GetTz(), DateOffsets: r.GetDateOffsets(),
+		NodeSyntax: r.NodeSyntax, Period: r.GetPeriod(), Tz: r.GetTz(), Only: r.Only, DateOffsets: r.GetDateOffsets(),
 	}, now)
 	q.Period = "" // Span has it now
 	return q, err
@@ -45,6 +45,6 @@ func SketchesToProto(query window.Query, now time.Time) (*dmtv1.SketchesRequest,
 	return &dmtv1.SketchesRequest{
 		Metric: q.GetMetric(), Last: q.GetLast(), From: q.GetFrom(), To: q.GetTo(), Nodes: q.GetNodes(),
 		Read: q.GetRead(), Align: q.GetAlign(), MaxStaleness: q.GetMaxStaleness(), Exclude: q.GetExclude(), Offset: q.GetOffset(),
-		NodeSyntax: q.NodeSyntax, MaxEncoding: LayeredEncoding, DateOffsets: q.GetDateOffsets(),
+		NodeSyntax: q.NodeSyntax, Only: q.Only, MaxEncoding: LayeredEncoding, DateOffsets: q.GetDateOffsets(),
 	}, nil
 }

@@ -93,7 +93,7 @@ var readProbes = map[string][]readProbe{
 	dmtv1connect.TrackerTokensProcedure:        {{leaderOnly, `{}`, "fresh-token"}},
 	dmtv1connect.TrackerClockProcedure:         {{leaderOnly, `{}`, ""}},
 	dmtv1connect.TrackerPlanImportProcedure:    {{leaderOnly, `{}`, ""}},
-	dmtv1connect.TrackerPlanRemovalProcedure:   {{leaderOnly, `{"request": {"metric": "lat"}}`, ""}},
+	dmtv1connect.TrackerPlanRemovalProcedure:   {{leaderOnly, `{"request": {"metric": "lat{only}"}}`, ""}},
 	dmtv1connect.TrackerHandInStreamsProcedure: {{leaderOnly, `{"streams": [{"stream": "ZmZmZmZmZmZmZmZmZmZmZg=="}]}`, ""}},
 
 	dmtv1connect.FederationBeginProcedure: {

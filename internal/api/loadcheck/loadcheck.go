@@ -84,7 +84,7 @@ func parseQuery(req *dmtv1.CompareLoadRequest) (q window.Query, _ error) {
 	}
 
 	span := window.Span{From: req.GetFrom(), To: req.GetTo()}
-	return window.Query{Metric: metric + "{*}", Span: span, Nodes: req.GetNodes(), NodeSyntax: window.LiteralNodes}, nil
+	return window.Query{Metric: metric, Span: span, Nodes: req.GetNodes(), NodeSyntax: window.LiteralNodes}, nil
 }
 
 // comparison holds the state of one request. Its lists are in the order of the request's nodes.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -26,7 +27,6 @@ type Reason string
 
 // The reasons of hints.
 const (
-	FurtherLabels   Reason = "further_labels"   // the selector lacks a *
 	NodeLabel       Reason = "node_label"       // it treats the node as a label
 	HistogramSeries Reason = "histogram_series" // it names x_bucket, x_count or x_sum
 	QuantileLabel   Reason = "quantile_label"   // it treats the quantile as a label
@@ -42,7 +42,7 @@ func (h Hint) Proto() *dmtv1.Hint {
 		Given:     h.Given,
 		Reason:    string(h.Reason),
 		Message:   h.Message,
-		Metric:    q.Selector(),
+		Metric:    match.ToStored(window.Metric(q.Selector())), // with the *, every release reads it alike
 		Quantiles: q.Quantiles,
 		GroupBy:   q.GroupBy,
 		Nodes:     q.Nodes,

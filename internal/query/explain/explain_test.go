@@ -362,8 +362,9 @@ func TestNarrow(t *testing.T) {
 		{`m{*}`, "zone", `a"\`, `m{zone="a\"\\",*}`},
 		{`m{*}`, "zone", "", `m{zone="",*}`},
 		{`m{route=~"/a.*"}`, "route", "/ab", `m{route="/ab",route=~"/a.*"}`},
-		{`m{route="/a"}`, "job", "cart", `m{job="cart",route="/a"}`},
-		{`m`, "job", "", `m{__res_job=""}`},
+		{`m{route="/a"}`, "job", "cart", `m{job="cart",route="/a",*}`},
+		{`m{route="/a",only}`, "job", "cart", `m{job="cart",route="/a",only}`},
+		{`m{only}`, "job", "", `m{__res_job="",only}`},
 	} {
 		if got := narrow(window.Metric(c.selector), []window.Label{{Name: c.name, Value: c.value}}); string(got) != c.want {
 			t.Errorf("narrow(%s, %s=%q) = %s, want %s", c.selector, c.name, c.value, got, c.want)

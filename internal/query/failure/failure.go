@@ -99,7 +99,7 @@ func parseConditions(text string) ([]window.Condition, error) {
 		return nil, &window.InputError{Reason: window.ReasonEmpty, Message: `name a label and its values, such as status=~"5.."`}
 	}
 
-	// Only an open selector has conditions.
+	// The * rules out a final "only", after which a selector has no conditions.
 	if !strings.HasSuffix(list, "*") {
 		list += ",*"
 	}

@@ -19,11 +19,6 @@ func describeDirection(c window.Change, isTime bool) window.Change {
 	return c
 }
 
-// ChangedSelector returns the selector of a change, which for a whole name is only that name.
-func ChangedSelector(selector window.Metric) string {
-	return strings.TrimSuffix(string(selector), "{*}")
-}
-
 // SelectedLabels returns the labels whose values a selector prescribes.
 func SelectedLabels(selector window.Metric) (labels []window.Label) {
 	parsed, _ := window.ParseSelector(string(selector)) // after an error, it has no conditions

@@ -512,7 +512,7 @@ func (s *session) listMetrics(
 	if search.Selector != nil {
 		var rest window.Metric
 		rest, onCluster = splitSelector(*search.Selector)
-		req.Search.Selector = string(rest)
+		req.Search.Selector = match.ToStored(rest)
 	}
 
 	if err := s.beginOnce(ctx, onCluster, f); err != nil {

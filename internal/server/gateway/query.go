@@ -210,7 +210,7 @@ func (s *session) startWindows(
 		Numbers:    n,
 		CountsOnly: q.Query.Estimates() == 0 && !needsExtremes,
 	}
-	o.Query.Metric = window.Metric(q.Name + "{*}")
+	o.Query.Metric = window.Metric(q.Name)
 	o.Query.Step = 0
 	o.Query.Range = 0
 	o.Query, err = o.Query.Check(time.Time{}, s.tiers.Base())

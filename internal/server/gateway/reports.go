@@ -70,6 +70,7 @@ func (g *Clusters) Quarantines(ctx context.Context, req *dmtv1.QuarantinesReques
 	err = callEach(ctx, s, f, req, dmtv1connect.TrackerClient.Quarantines, func(name string, res *dmtv1.QuarantinesResponse) {
 		for _, q := range res.GetQuarantines() {
 			q.Cluster = &name
+			q.Metric = match.FromStored(q.GetMetric()) // a member of 0.11.0 lists that form
 		}
 		all.Quarantines = append(all.Quarantines, res.GetQuarantines()...)
 		all.AppliedIndex += res.GetAppliedIndex()

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -44,7 +45,7 @@ func (e examiner) confirm(ctx context.Context, s stepSeries, shift changes.Shift
 	}
 	row.change = window.MetricChange{
 		Name:      name,
-		Metric:    window.Metric(s.selector.String()),
+		Metric:    window.Metric(match.Stored(s.selector)),
 		Unit:      unit,
 		Change:    shift.Kind.Change(),
 		Statistic: shift.Statistic,

@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/changes"
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -372,7 +373,7 @@ func (f disruptionFinder) addUnlessDaily(
 
 func newDisruption(selector window.Selector, d changes.Disruption) window.Disruption {
 	return window.Disruption{
-		Kind: d.Kind, Name: selector.Name(), Metric: window.Metric(selector.String()), Before: d.Before, After: d.After, HasEnded: d.HasEnded,
+		Kind: d.Kind, Name: selector.Name(), Metric: window.Metric(match.Stored(selector)), Before: d.Before, After: d.After, HasEnded: d.HasEnded,
 	}
 }
 

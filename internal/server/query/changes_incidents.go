@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/failure"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -193,7 +194,7 @@ func (f disruptionFinder) describeSilence(ctx context.Context, stops []disruptio
 		if !isListed[r.whole.String()] {
 			isListed[r.whole.String()] = true
 			r.Kind = window.DisruptionSilent
-			r.Metric = window.Metric(r.whole.String())
+			r.Metric = window.Metric(match.Stored(r.whole))
 			r.group = ""
 			rows = append(rows, r)
 		}

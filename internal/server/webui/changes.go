@@ -15,6 +15,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/internal/server/query"
@@ -252,7 +253,7 @@ func newDisruptionRow(d window.Disruption, form url.Values, now time.Time) disru
 	row.Counts = display.DisruptionCounts(window.Disruption{Kind: d.Kind, Before: d.Before, After: d.After}) // the labels need more room
 
 	by := strings.Join(lists.Map(d.FailedLabels, func(l window.Label) string { return l.Name }), ",")
-	row.Text = display.ChangedSelector(d.Metric)
+	row.Text = match.Plain(d.Metric)
 	end := min(now.Unix(), d.After.Span.To+d.Before.Span.Seconds())
 	row.Link = metricLink(form,
 		"metric", string(d.Metric),
@@ -269,7 +270,7 @@ func newDisruptionRow(d window.Disruption, form url.Values, now time.Time) disru
 func (ui *UI) drawDisruption(ctx context.Context, d window.Disruption, found window.Changes, now time.Time) template.HTML {
 	selector := d.Metric
 	if sel, err := window.ParseSelector(string(selector)); err == nil && len(d.FailedLabels) > 0 {
-		selector = window.Metric(wildcardSelector(sel.Name(), sel.Conditions(), d.FailedLabels...))
+		selector = window.Metric(selectorWith(sel.Name(), sel.Conditions(), d.FailedLabels...))
 	}
 	tiers, err := ui.Reader.Tiers()
 	if err != nil {
@@ -307,7 +308,7 @@ func newChangeRow(c window.MetricChange, form url.Values, now time.Time) changeR
 	row.P99.After = unit.Format(display.Brief(c.After.P99))
 
 	form = withParams(form, "metric", string(c.Metric), graphParam, display.QuantileName(c.Q))
-	row.Text = display.ChangedSelector(c.Metric)
+	row.Text = match.Plain(c.Metric)
 	row.Link = metricLink(form, "from", formatURLTime(before.From), "at", formatURLTime(after.From)+"/"+formatURLTime(after.To))
 
 	row.ExplainLink = explainLink(form,

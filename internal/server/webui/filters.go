@@ -45,9 +45,8 @@ type filterView struct {
 
 type formField struct{ Name, Value string }
 
-// wildcardSelector returns a selector such as name{job="a",*}, whose star allows any other labels.
-// It includes the given conditions and labels. It returns "" if the selector would exceed a limit.
-func wildcardSelector(name string, conditions []window.Condition, labels ...window.Label) string {
+// selectorWith returns the selector with the given conditions and labels, or "" if it would exceed a limit.
+func selectorWith(name string, conditions []window.Condition, labels ...window.Label) string {
 	sel, err := window.NewSelector(name, slices.Concat(conditions, window.Equalities(labels...))...)
 	if err != nil {
 		return ""
@@ -170,7 +169,7 @@ func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, ot
 	}
 	menu.Current = strings.Join(current, ", ")
 	if len(own) > 0 {
-		menu.Clear = metricLink(form, "metric", wildcardSelector(name, others))
+		menu.Clear = metricLink(form, "metric", selectorWith(name, others))
 	}
 	if menu.Total = len(values); menu.Total > maxFilterValues || menu.Find != "" {
 		menu.Search = hiddenFields(withParams(form, searchLabelParam, menu.Label))
@@ -182,7 +181,7 @@ func (menu *filterView) setLabelValueLinks(form url.Values, name string, own, ot
 		}
 		if len(menu.Values) == maxFilterValues || size > maxMenuBytes {
 			menu.Omitted++
-		} else if selector := wildcardSelector(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
+		} else if selector := selectorWith(name, others, window.Label{Name: menu.Label, Value: value}); selector != "" {
 			chosen := len(own) > 0 && matchesAll(own, value)
 			link := metricLink(form, "metric", selector)
 			menu.Values, size = append(menu.Values, pageLink{value, link, chosen}), size+len(link)

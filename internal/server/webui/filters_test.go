@@ -77,11 +77,11 @@ func TestFilters_KeepOtherConditions(t *testing.T) {
 			}
 		}
 		f(`lat{code=~"2.*"}`, "route", `lat{code=~"2.*",route="/a"}`, `lat{code=~"2.*",route="/c"}`)
-		f(`lat{code=~"2.*"}`, "code", `lat{*}`, `lat{code="200",*}`, `lat{code="500",*}`)
-		f(`lat{code="500",route="/b"}`, "route", `lat{code="500",*}`, `lat{code="500",route="/b",*}`)
-		f(`lat{__res_job="cart",*}`, "job", `lat{*}`, `lat{job="",*}`, `lat{job="cart",*}`)
-		f(`lat`, "code", `lat{code="200",*}`, `lat{code="500",*}`) // the metric without labels has no data
-		f(`lat{typo="x",*}`, "typo", `lat{*}`)
+		f(`lat{code=~"2.*"}`, "code", `lat`, `lat{code="200"}`, `lat{code="500"}`)
+		f(`lat{code="500",route="/b"}`, "route", `lat{code="500"}`, `lat{code="500",route="/b"}`)
+		f(`lat{__res_job="cart",*}`, "job", `lat`, `lat{job=""}`, `lat{job="cart"}`)
+		f(`lat{only}`, "code", `lat{code="200"}`, `lat{code="500"}`) // the metric without labels has no data
+		f(`lat{typo="x",*}`, "typo", `lat`)
 		if _, body := get(`/metric?by=route&metric=lat{code=~"2.*"}`); !strings.Contains(body, `route=&#34;/a&#34;</a>`) {
 			t.Errorf("a group of a selector with a pattern has no link in %s", body)
 		}

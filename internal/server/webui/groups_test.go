@@ -160,7 +160,7 @@ func TestGroups_RateOfOneMetricIgnoresOlderLabelSets(t *testing.T) {
 		time.Sleep(10 * time.Minute)
 		nodetest.Add(t, node, "lat", "n", 1)
 
-		wantPage(t, get, "/metric?metric=lat&by=node", ">0.0143 /s<")
+		wantPage(t, get, "/metric?metric=lat{only}&by=node", ">0.0143 /s<")
 	})
 }
 

@@ -99,7 +99,7 @@ func TestNodes_ShowTheirService(t *testing.T) {
 		}
 		f("lat{*}", "Node ↓: Service", "host: j0, j1, j2, 2 more", "otlp: shop/cart", "plain: ", "scraped*: <blink>")
 		f(`lat{job="j3"}`, "Node ↓: Service", "host: j3")
-		f("lat", "Node ↓: Values", "plain: 1")
+		f("lat{only}", "Node ↓: Values", "plain: 1")
 	})
 }
 

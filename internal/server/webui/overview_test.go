@@ -33,7 +33,7 @@ func TestOverview_ListsNames(t *testing.T) {
 				t.Errorf("GET %s lists %q, want %q and a link to %s in %s", target, got, want, wantLink, body)
 			}
 		}
-		f("/", "age{of=x} 1 1; lat 3 4", "./metric?metric=lat%7B%2A%7D")
+		f("/", "age{of=x} 1 1; lat 3 4", "./metric?metric=lat")
 		f("/?sort=sets", "lat 3 4; age{of=x} 1 1", "./?name=lat&amp;sort=sets")
 		f("/?q=/a", "lat{route=/a} 1 2; lat{route=/ab} 1 1", "./metric?metric=lat%7Broute%3D%22%2Fa%22%7D")
 		f("/?q=l+/c", "lat{route=/c} 1 1", "./metric?metric=lat%7Broute%3D%22%2Fc%22%7D")

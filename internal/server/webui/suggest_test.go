@@ -18,23 +18,19 @@ func TestSuggestion_LeadsToTheValues(t *testing.T) {
 			t.Helper()
 			parameters = append(parameters, ">"+selector+"</a>?", "!No values have been recorded")
 			wantPage(t, get, "/metric?metric="+url.QueryEscape(text), parameters...)
-			if text != "lat" && text != "retry_count" { // the search finds a name itself
-				wantPage(t, get, "/?q="+url.QueryEscape(text), parameters...)
-			}
+			wantPage(t, get, "/?q="+url.QueryEscape(text), parameters...)
 		}
-		f("lat", "lat{*}")
-		f(`lat{route="/pay"}`, `lat{route="/pay",*}`)
-		f(`lat{route="/other"}`, "lat{*}")
-		f(`lat{job="api",route="/pay"}`, `lat{route="/pay",*}`)
-		f("lat_bucket", "lat{*}")
-		f("retry_count", "retry_count{*}", "!graph=rate")
-		f(`sum by (instance) (rate(lat_count[5m]))`, "lat{*}", "by=node&graph=rate&")
+		f(`lat{route="/other"}`, "lat")
+		f(`lat{job="api",route="/pay"}`, `lat{route="/pay"}`)
+		f("lat_bucket", "lat")
+		f(`sum by (instance) (rate(lat_count[5m]))`, "lat", "by=node&graph=rate&")
 		f(`histogram_quantile(0.95, sum by (le, zone) (rate(lat_bucket{route="/pay",instance="web-1"}[5m])))`,
-			`lat{route="/pay",*}`, "by=zone&graph=p95&", "node=web-1")
+			`lat{route="/pay"}`, "by=zone&graph=p95&", "node=web-1")
 
+		wantPage(t, get, "/metric?metric=retry_count", "!Did you mean")
 		wantPage(t, get, "/metric?metric=absent_bucket", "No values have been recorded", "!Did you mean")
 		wantPage(t, get, "/?q=absent_bucket", "No metric matches this search", "!Did you mean")
-		wantPage(t, get, "/metric?metric=lat{*}&last=soon", "!Did you mean")
+		wantPage(t, get, "/metric?metric=lat&last=soon", "!Did you mean")
 	})
 }
 
@@ -43,8 +39,8 @@ func TestPlot_HasHintAndWarning(t *testing.T) {
 		node, get := serveUI(t)
 		nodetest.Add(t, node, `lat{route="/pay"}`, "worker1", 1)
 
-		wantPage(t, get, "/plot.svg?metric=lat", "query 'lat{*}'")
-		wantPage(t, get, "/plot.svg?metric=lat{*}&node=worker[1]", "node read as a pattern")
-		wantPage(t, get, "/plot.svg?metric=lat{*}&node=worker1", "<svg", "!pattern:")
+		wantPage(t, get, "/plot.svg?metric=lat_bucket", "query lat")
+		wantPage(t, get, "/plot.svg?metric=lat&node=worker[1]", "node read as a pattern")
+		wantPage(t, get, "/plot.svg?metric=lat&node=worker1", "<svg", "!pattern:")
 	})
 }

@@ -125,7 +125,7 @@ func TestMetricPage_ShowsUnits(t *testing.T) {
 			}
 		}
 		f("page_us", "2 ms")
-		f("lat_us", "2 s")
+		f("lat_us{only}", "2 s")
 		f(`lat_us{a="b",*}`, "2,000 s")
 		if _, body := get("/metric?metric=lat_us{*}"); !strings.Contains(body, ">2,000</text>") {
 			t.Errorf("mixed units are labelled with one of them in %s", body)

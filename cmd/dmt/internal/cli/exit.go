@@ -52,7 +52,7 @@ var badInput = map[string]bool{
 	window.ReasonBadNode: true, window.ReasonBadGlob: true, window.ReasonBadTime: true, window.ReasonRange: true,
 	window.ReasonUnknown: true, window.ReasonBadTiers: true, window.ReasonNotAligned: true, window.ReasonNotFinite: true,
 	window.ReasonBadNumber: true, window.ReasonBadRange: true, window.ReasonBadPattern: true,
-	window.ReasonSparesNothing: true, window.ReasonCoarsens: true, window.ReasonMixedUnits: true,
+	window.ReasonSparesNothing: true, window.ReasonFurtherLabels: true, window.ReasonCoarsens: true, window.ReasonMixedUnits: true,
 }
 
 // ExitCode returns the process exit code for err.

@@ -58,7 +58,7 @@ it rests on so few values that it may be chance.
 
 docs/querying.md has an example, and describes the JSON output.`,
 		Example: `  dmt diff latency_us --last 1h --base-offset 1d
-  dmt diff 'latency_us{*}' --last 1h --base-offset 1h --group-by route -q p50,p99
+  dmt diff latency_us --last 1h --base-offset 1h --group-by route -q p50,p99
   dmt diff latency_us --from 2026-11-23T10:00Z --to 2026-11-23T11:00Z --base-from 2026-11-22T10:00Z --base-to 2026-11-22T11:00Z
   dmt diff latency_us --period 2026-11 --hours 'Mon-Fri 09:00-17:00' -q p99
   dmt diff latency_us --node web-1 --base-node web-2 -q 0.99

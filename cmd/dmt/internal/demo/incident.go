@@ -67,7 +67,7 @@ func (in incident) find(ctx context.Context, c *client.Client, s *screen) error 
 	defer cancel()
 
 	planted := display.Conditions(window.Cause{Labels: in.labels})
-	s.printf("\nplanted an incident in %s{*}: %s became three times slower at %s\n", incidentMetric, planted, in.start.Format("15:04"))
+	s.printf("\nplanted an incident in %s: %s became three times slower at %s\n", incidentMetric, planted, in.start.Format("15:04"))
 
 	end := in.start.Add(incidentLength)
 	changes, err := c.Changes(ctx, window.ChangesQuery{Span: window.Between(end.Add(-time.Hour), end)})

@@ -16,8 +16,8 @@ func NewRelease(s cli.Streams) *cobra.Command {
 		Long: `Release makes quarantined values of METRIC visible to queries again, including values
 that arrive later. --node and the window flags select the values, as in "dmt delete";
 without them, all are released. The rest of the quarantine stays active. Releasing
-values that are not quarantined has no effect. METRIC may be a selector, such as
-'latency_us{*}'. The prompt, --dry-run and --max-values work as in "dmt quarantine".
+values that are not quarantined has no effect. METRIC, the prompt, --dry-run and
+--max-values work as in "dmt quarantine". The METRIC of a quarantine always ends it.
 
 Values that have aged in the quarantine return in wider buckets, which permanently lowers
 the resolution of all nodes for that time. With --yes, that needs --allow-coarsening. A

@@ -26,7 +26,7 @@ func FindOverflow(ctx context.Context, c Cluster, q window.Query, answer window.
 
 	// Such values may have met any condition on a label that they now lack. Those that they keep, such as the job of
 	// their resource, still rule them out.
-	q.Metric = window.Metric(sel.Name() + "{*}")
+	q.Metric = window.Metric(sel.Name())
 	for _, condition := range sel.Open().Conditions() {
 		switch condition.Operator() {
 		case window.OpEqual:

@@ -247,7 +247,7 @@ func TestCountFailures_WithTooManyGroups(t *testing.T) {
 	}
 
 	// A condition would make the selector match further metrics.
-	if _, err := CountFailures(t.Context(), c, window.Query{Metric: "m"}, whole, rule); !errors.Is(err, tooMany) {
+	if _, err := CountFailures(t.Context(), c, window.Query{Metric: "m{only}"}, whole, rule); !errors.Is(err, tooMany) {
 		t.Errorf("a single metric gives the error %v, want %v", err, tooMany)
 	}
 }

@@ -59,7 +59,7 @@ func TestSLOExamine_MeetsNoObjectiveAfterAFailedCheck(t *testing.T) {
 
 	week := window.Span{From: 0, To: 7 * 86400}
 	newReport := func() *sloReport {
-		answer := window.Answer{Span: week, Results: []window.Result{{Span: week, Count: 1}}}
+		answer := window.Answer{Metric: `m{route="/"}`, Span: week, Results: []window.Result{{Span: week, Count: 1}}}
 		return &sloReport{query: window.Query{Metric: "m{*}"}, answer: answer, budgets: make([]errorBudget, 1), now: time.Now()}
 	}
 	synctest.Test(t, func(t *testing.T) {

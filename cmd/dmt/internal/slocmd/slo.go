@@ -65,7 +65,7 @@ docs/querying.md describes the JSON output.`,
 		Example: `  dmt slo latency_us --at-most 20ms --objective 0.99 --last 1h
   dmt slo latency_us --below 20000 --objective 0.999 --last 30d --step 1d
   dmt slo latency_us --at-most 20ms --objective 99% --period 2026-11 --hours 'Mon-Fri 09:00-17:00'
-  dmt slo 'latency_us{*}' --at-most 20ms --objective 99% --failed 'status=~"5.."' --period last-month --spreadsheet
+  dmt slo latency_us --at-most 20ms --objective 99% --failed 'status=~"5.."' --period last-month --spreadsheet
   dmt slo latency_us --between '[0,20000)' --objective 0.95 --by node --json`,
 		Args: cli.ExactArgs("METRIC"),
 		RunE: func(cmd *cobra.Command, args []string) error {

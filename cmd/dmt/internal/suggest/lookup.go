@@ -36,7 +36,7 @@ func (l *commandLine) findHint(ctx context.Context, sel window.Selector) (h quer
 // nameExists reports whether the cluster is known to have a metric of this name.
 func (l *commandLine) nameExists(ctx context.Context, name string) (exists bool) {
 	l.withClient(ctx, func(c *client.Client) {
-		metrics, err := c.MetricsOf(ctx, name+"{*}", window.Stale)
+		metrics, err := c.MetricsOf(ctx, name, window.Stale)
 		exists = err == nil && len(metrics) > 0
 	})
 	return exists

@@ -23,7 +23,7 @@ func TestReport_OmitsAConditionOnlyInAReadOnlyCommand(t *testing.T) {
 
 		var out strings.Builder
 		Report(t.Context(), &out, cmd, []string{"command", selector}, err)
-		if got := strings.Contains(out.String(), "x{*}"); got != want {
+		if got := strings.Contains(out.String(), "command x\n"); got != want {
 			t.Errorf("Report for the kind %q prints %q, want a suggestion: %t", kind, &out, want)
 		}
 	}

@@ -2759,8 +2759,8 @@ func (x *ImportLoadResponse) GetBusy() bool {
 // field, the query covers all time.
 type QueryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A metric, or a selector of several: name{label="value",*}, with any of the
-	// operators = != =~ !~.
+	// A selector as in PromQL: name{label="value"}, with any of the operators = != =~ !~. After a final
+	// "only", as in name{label="value",only}, it omits the metrics with further labels.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// A duration: the length of a window that ends at to, or else now. Cannot be combined with from.
 	Last string `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
@@ -2858,7 +2858,10 @@ type QueryRequest struct {
 	OnlySeries []*ResultSeries `protobuf:"bytes,42,rep,name=only_series,json=onlySeries,proto3" json:"only_series,omitempty"`
 	// The UTC offsets, in seconds, of ends of the window that stand for dates. Where such an end would split a bucket,
 	// it moves to midnight UTC like the end of a period. Otherwise the window is widened.
-	DateOffsets   []int32 `protobuf:"zigzag32,43,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	DateOffsets []int32 `protobuf:"zigzag32,43,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	// Reads a selector that is the text of a metric as if it ended with "only". Unlike that word, this field also works with
+	// a server of 0.11.0, which ignores it and always reads such a text that way.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3157,6 +3160,13 @@ func (x *QueryRequest) GetDateOffsets() []int32 {
 		return x.DateOffsets
 	}
 	return nil
+}
+
+func (x *QueryRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
+	}
+	return false
 }
 
 // The results of a query that differ only in their step.
@@ -3675,11 +3685,13 @@ func (x *NodeMatch) GetAlsoName() bool {
 
 type MatchNodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A metric, or a selector of several.
+	// A selector, as in QueryRequest.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// As in DeleteRequest. An empty list is equivalent to the glob *.
-	Nodes         []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	NodeSyntax    *string  `protobuf:"bytes,3,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	Nodes      []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	NodeSyntax *string  `protobuf:"bytes,3,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3733,6 +3745,13 @@ func (x *MatchNodesRequest) GetNodeSyntax() string {
 		return *x.NodeSyntax
 	}
 	return ""
+}
+
+func (x *MatchNodesRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
+	}
+	return false
 }
 
 type MatchNodesResponse struct {
@@ -5258,7 +5277,9 @@ type MetricsRequest struct {
 	// With names_only: omits the names with a delete or quarantine in progress, instead of waiting for them.
 	OmitRemoving *bool `protobuf:"varint,72,opt,name=omit_removing,json=omitRemoving,proto3,oneof" json:"omit_removing,omitempty"`
 	// A metric name. Asks for MetricsResponse.label_names instead of any list.
-	LabelNamesOf  *string `protobuf:"bytes,80,opt,name=label_names_of,json=labelNamesOf,proto3,oneof" json:"label_names_of,omitempty"`
+	LabelNamesOf *string `protobuf:"bytes,80,opt,name=label_names_of,json=labelNamesOf,proto3,oneof" json:"label_names_of,omitempty"`
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5347,6 +5368,13 @@ func (x *MetricsRequest) GetLabelNamesOf() string {
 		return *x.LabelNamesOf
 	}
 	return ""
+}
+
+func (x *MetricsRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
+	}
+	return false
 }
 
 type MetricsResponse struct {
@@ -5703,13 +5731,15 @@ func (x *MetricInfo) GetNodesUpperBound() bool {
 
 type NodesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A metric or a selector. The counters of a node are summed over the selected metrics.
+	// A selector. The counters of a node are summed over the selected metrics.
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// As in QueryRequest.
 	Read         string `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
 	MaxStaleness string `protobuf:"bytes,3,opt,name=max_staleness,json=maxStaleness,proto3" json:"max_staleness,omitempty"`
 	// As in QueryRequest.
-	Partial       *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	Partial *bool `protobuf:"varint,39,opt,name=partial,proto3,oneof" json:"partial,omitempty"`
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5768,6 +5798,13 @@ func (x *NodesRequest) GetMaxStaleness() string {
 func (x *NodesRequest) GetPartial() bool {
 	if x != nil && x.Partial != nil {
 		return *x.Partial
+	}
+	return false
+}
+
+func (x *NodesRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
 	}
 	return false
 }
@@ -5934,7 +5971,9 @@ type SketchesRequest struct {
 	Period string `protobuf:"bytes,13,opt,name=period,proto3" json:"period,omitempty"`
 	Tz     string `protobuf:"bytes,14,opt,name=tz,proto3" json:"tz,omitempty"`
 	// As in QueryRequest.
-	DateOffsets   []int32 `protobuf:"zigzag32,15,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	DateOffsets []int32 `protobuf:"zigzag32,15,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6072,6 +6111,13 @@ func (x *SketchesRequest) GetDateOffsets() []int32 {
 		return x.DateOffsets
 	}
 	return nil
+}
+
+func (x *SketchesRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
+	}
+	return false
 }
 
 type SketchesResponse struct {
@@ -6567,7 +6613,8 @@ func (x *NodeSpan) GetTo() int64 {
 // nodes and times it deletes the whole metric, which must be confirmed with whole_metric.
 type DeleteRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// A metric, or any selector.
+	// A selector, as in QueryRequest. If it has no operator but =, and matches label sets with further labels, it must
+	// end with * or "only". Otherwise the request is rejected with the reason "further_labels".
 	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// Node names or globs (see node_syntax). A node is selected if any entry matches. Empty means
 	// every node.
@@ -6587,8 +6634,10 @@ type DeleteRequest struct {
 	// Accepts that values which remain lose their finer buckets for good; see DeleteResponse.lost.
 	// Without it, such a request is rejected with the reason "coarsens".
 	AllowCoarsening bool `protobuf:"varint,9,opt,name=allow_coarsening,json=allowCoarsening,proto3" json:"allow_coarsening,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *DeleteRequest) Reset() {
@@ -6680,6 +6729,13 @@ func (x *DeleteRequest) GetNodeSyntax() string {
 func (x *DeleteRequest) GetAllowCoarsening() bool {
 	if x != nil {
 		return x.AllowCoarsening
+	}
+	return false
+}
+
+func (x *DeleteRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
 	}
 	return false
 }
@@ -6892,8 +6948,10 @@ type QuarantineRequest struct {
 	NodeSyntax *string `protobuf:"bytes,10,opt,name=node_syntax,json=nodeSyntax,proto3,oneof" json:"node_syntax,omitempty"`
 	// As in DeleteRequest.
 	AllowCoarsening bool `protobuf:"varint,11,opt,name=allow_coarsening,json=allowCoarsening,proto3" json:"allow_coarsening,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QuarantineRequest) Reset() {
@@ -6999,6 +7057,13 @@ func (x *QuarantineRequest) GetNodeSyntax() string {
 func (x *QuarantineRequest) GetAllowCoarsening() bool {
 	if x != nil {
 		return x.AllowCoarsening
+	}
+	return false
+}
+
+func (x *QuarantineRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
 	}
 	return false
 }
@@ -7529,7 +7594,9 @@ type OutliersRequest struct {
 	Period string `protobuf:"bytes,14,opt,name=period,proto3" json:"period,omitempty"`
 	Tz     string `protobuf:"bytes,15,opt,name=tz,proto3" json:"tz,omitempty"`
 	// As in QueryRequest.
-	DateOffsets   []int32 `protobuf:"zigzag32,16,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	DateOffsets []int32 `protobuf:"zigzag32,16,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7681,6 +7748,13 @@ func (x *OutliersRequest) GetDateOffsets() []int32 {
 		return x.DateOffsets
 	}
 	return nil
+}
+
+func (x *OutliersRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
+	}
+	return false
 }
 
 type OutliersResponse struct {
@@ -8126,7 +8200,9 @@ type ExplainRequest struct {
 	Period string `protobuf:"bytes,18,opt,name=period,proto3" json:"period,omitempty"`
 	Tz     string `protobuf:"bytes,19,opt,name=tz,proto3" json:"tz,omitempty"`
 	// As in QueryRequest.
-	DateOffsets   []int32 `protobuf:"zigzag32,20,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	DateOffsets []int32 `protobuf:"zigzag32,20,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
+	// As in QueryRequest.
+	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8306,6 +8382,13 @@ func (x *ExplainRequest) GetDateOffsets() []int32 {
 		return x.DateOffsets
 	}
 	return nil
+}
+
+func (x *ExplainRequest) GetOnly() bool {
+	if x != nil && x.Only != nil {
+		return *x.Only
+	}
+	return false
 }
 
 // The counts of an ExplainResponse are exact and its intervals certified. The verdict and the choice and
@@ -14841,7 +14924,7 @@ type Hint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The metric or selector of the request, in canonical form if it is valid.
 	Given string `protobuf:"bytes,1,opt,name=given,proto3" json:"given,omitempty"`
-	// One of further_labels, node_label, histogram_series, quantile_label, prometheus_name, unmet_conditions and promql.
+	// One of node_label, histogram_series, quantile_label, prometheus_name, unmet_conditions and promql.
 	Reason string `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
 	// The reason, for people.
 	Message string `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
@@ -16743,7 +16826,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x11ImportLoadRequest\"S\n" +
 	"\x12ImportLoadResponse\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12\x12\n" +
-	"\x04busy\x18\x02 \x01(\bR\x04busyJ\x04\b\x03\x10\x04\"\xb8\b\n" +
+	"\x04busy\x18\x02 \x01(\bR\x04busyJ\x04\b\x03\x10\x04\"\xda\b\n" +
 	"\fQueryRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -16786,12 +16869,14 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\rpresence_only\x18) \x01(\bH\x03R\fpresenceOnly\x88\x01\x01\x125\n" +
 	"\vonly_series\x18* \x03(\v2\x14.dmt.v1.ResultSeriesR\n" +
 	"onlySeries\x12!\n" +
-	"\fdate_offsets\x18+ \x03(\x11R\vdateOffsetsB\t\n" +
+	"\fdate_offsets\x18+ \x03(\x11R\vdateOffsets\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x04R\x04only\x88\x01\x01B\t\n" +
 	"\a_closedB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
 	"\b_partialB\x10\n" +
-	"\x0e_presence_only\":\n" +
+	"\x0e_presence_onlyB\a\n" +
+	"\x05_only\":\n" +
 	"\fResultSeries\x12\x16\n" +
 	"\x06values\x18\x01 \x03(\tR\x06values\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\"\x93\b\n" +
@@ -16847,13 +16932,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05names\x18\x05 \x03(\tR\x05names\x12 \n" +
 	"\talso_name\x18\x06 \x01(\bH\x00R\balsoName\x88\x01\x01B\f\n" +
 	"\n" +
-	"_also_name\"w\n" +
+	"_also_name\"\x99\x01\n" +
 	"\x11MatchNodesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12$\n" +
 	"\vnode_syntax\x18\x03 \x01(\tH\x00R\n" +
-	"nodeSyntax\x88\x01\x01B\x0e\n" +
-	"\f_node_syntax\"C\n" +
+	"nodeSyntax\x88\x01\x01\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x01R\x04only\x88\x01\x01B\x0e\n" +
+	"\f_node_syntaxB\a\n" +
+	"\x05_only\"C\n" +
 	"\x12MatchNodesResponse\x12-\n" +
 	"\amatches\x18\x01 \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"\x94\x01\n" +
 	"\x13QueryStreamResponse\x12)\n" +
@@ -16995,7 +17082,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"afterIndex\"P\n" +
 	"\rWatchResponse\x12-\n" +
 	"\x06answer\x18\x01 \x01(\v2\x15.dmt.v1.QueryResponseR\x06answer\x12\x10\n" +
-	"\x03gap\x18\x02 \x01(\bR\x03gap\"\x81\x03\n" +
+	"\x03gap\x18\x02 \x01(\bR\x03gap\"\xa3\x03\n" +
 	"\x0eMetricsRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12\x1a\n" +
@@ -17006,13 +17093,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"names_only\x18? \x01(\bH\x01R\tnamesOnly\x88\x01\x01\x12-\n" +
 	"\x10count_matches_of\x18G \x01(\tH\x02R\x0ecountMatchesOf\x88\x01\x01\x12(\n" +
 	"\romit_removing\x18H \x01(\bH\x03R\fomitRemoving\x88\x01\x01\x12)\n" +
-	"\x0elabel_names_of\x18P \x01(\tH\x04R\flabelNamesOf\x88\x01\x01B\n" +
+	"\x0elabel_names_of\x18P \x01(\tH\x04R\flabelNamesOf\x88\x01\x01\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x05R\x04only\x88\x01\x01B\n" +
 	"\n" +
 	"\b_partialB\r\n" +
 	"\v_names_onlyB\x13\n" +
 	"\x11_count_matches_ofB\x10\n" +
 	"\x0e_omit_removingB\x11\n" +
-	"\x0f_label_names_of\"\xd3\x02\n" +
+	"\x0f_label_names_ofB\a\n" +
+	"\x05_only\"\xd3\x02\n" +
 	"\x0fMetricsResponse\x12,\n" +
 	"\ametrics\x18\x01 \x03(\v2\x12.dmt.v1.MetricInfoR\ametrics\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
@@ -17043,14 +17132,16 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04last\x18\x05 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x18\n" +
 	"\abuckets\x18\x06 \x01(\x04R\abuckets\x12/\n" +
 	"\x11nodes_upper_bound\x18\a \x01(\bH\x00R\x0fnodesUpperBound\x88\x01\x01B\x14\n" +
-	"\x12_nodes_upper_bound\"\x8a\x01\n" +
+	"\x12_nodes_upper_bound\"\xac\x01\n" +
 	"\fNodesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04read\x18\x02 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x03 \x01(\tR\fmaxStaleness\x12\x1d\n" +
-	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01B\n" +
+	"\apartial\x18' \x01(\bH\x00R\apartial\x88\x01\x01\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x01R\x04only\x88\x01\x01B\n" +
 	"\n" +
-	"\b_partial\"\xa9\x01\n" +
+	"\b_partialB\a\n" +
+	"\x05_only\"\xa9\x01\n" +
 	"\rNodesResponse\x12&\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x10.dmt.v1.NodeInfoR\x05nodes\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12E\n" +
@@ -17060,7 +17151,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\x04R\x05count\x120\n" +
 	"\x05first\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05first\x12.\n" +
 	"\x04last\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x04last\x12\x18\n" +
-	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\x9c\x03\n" +
+	"\abuckets\x18\x05 \x01(\x04R\abuckets\"\xbe\x03\n" +
 	"\x0fSketchesRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -17078,8 +17169,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"nodeSyntax\x88\x01\x01\x12\x16\n" +
 	"\x06period\x18\r \x01(\tR\x06period\x12\x0e\n" +
 	"\x02tz\x18\x0e \x01(\tR\x02tz\x12!\n" +
-	"\fdate_offsets\x18\x0f \x03(\x11R\vdateOffsetsB\x0e\n" +
-	"\f_node_syntax\"\xb9\x02\n" +
+	"\fdate_offsets\x18\x0f \x03(\x11R\vdateOffsets\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x01R\x04only\x88\x01\x01B\x0e\n" +
+	"\f_node_syntaxB\a\n" +
+	"\x05_only\"\xb9\x02\n" +
 	"\x10SketchesResponse\x120\n" +
 	"\bsketches\x18\x01 \x03(\v2\x14.dmt.v1.BucketSketchR\bsketches\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x121\n" +
@@ -17123,7 +17216,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\bNodeSpan\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\x12R\x02to\"\x8f\x02\n" +
+	"\x02to\x18\x03 \x01(\x12R\x02to\"\xb1\x02\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -17134,8 +17227,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fwhole_metric\x18\a \x01(\bR\vwholeMetric\x12$\n" +
 	"\vnode_syntax\x18\b \x01(\tH\x00R\n" +
 	"nodeSyntax\x88\x01\x01\x12)\n" +
-	"\x10allow_coarsening\x18\t \x01(\bR\x0fallowCoarseningB\x0e\n" +
-	"\f_node_syntax\"\xf1\x02\n" +
+	"\x10allow_coarsening\x18\t \x01(\bR\x0fallowCoarsening\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x01R\x04only\x88\x01\x01B\x0e\n" +
+	"\f_node_syntaxB\a\n" +
+	"\x05_only\"\xf1\x02\n" +
 	"\x0eDeleteResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x16\n" +
@@ -17152,7 +17247,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x0eLostResolution\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
-	"\x05width\x18\x03 \x01(\tR\x05width\"\xb2\x02\n" +
+	"\x05width\x18\x03 \x01(\tR\x05width\"\xd4\x02\n" +
 	"\x11QuarantineRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -17166,8 +17261,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vnode_syntax\x18\n" +
 	" \x01(\tH\x00R\n" +
 	"nodeSyntax\x88\x01\x01\x12)\n" +
-	"\x10allow_coarsening\x18\v \x01(\bR\x0fallowCoarseningB\x0e\n" +
-	"\f_node_syntax\"\xee\x02\n" +
+	"\x10allow_coarsening\x18\v \x01(\bR\x0fallowCoarsening\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x01R\x04only\x88\x01\x01B\x0e\n" +
+	"\f_node_syntaxB\a\n" +
+	"\x05_only\"\xee\x02\n" +
 	"\x12QuarantineResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x16\n" +
@@ -17213,7 +17310,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\fhidden_words\x18\f \x01(\fH\x01R\vhiddenWords\x88\x01\x01B\n" +
 	"\n" +
 	"\b_clusterB\x0f\n" +
-	"\r_hidden_words\"\xe0\x03\n" +
+	"\r_hidden_words\"\x82\x04\n" +
 	"\x0fOutliersRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -17233,11 +17330,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12\x16\n" +
 	"\x06period\x18\x0e \x01(\tR\x06period\x12\x0e\n" +
 	"\x02tz\x18\x0f \x01(\tR\x02tz\x12!\n" +
-	"\fdate_offsets\x18\x10 \x03(\x11R\vdateOffsetsB\x06\n" +
+	"\fdate_offsets\x18\x10 \x03(\x11R\vdateOffsets\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x03R\x04only\x88\x01\x01B\x06\n" +
 	"\x04_topB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xdf\a\n" +
+	"\b_partialB\a\n" +
+	"\x05_only\"\xdf\a\n" +
 	"\x10OutliersResponse\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12.\n" +
 	"\x04from\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
@@ -17283,7 +17382,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
 	"open_above\x18\x05 \x01(\bH\x01R\topenAbove\x88\x01\x01B\r\n" +
 	"\v_open_belowB\r\n" +
-	"\v_open_above\"\xeb\x04\n" +
+	"\v_open_above\"\x8d\x05\n" +
 	"\x0eExplainRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x12\n" +
 	"\x04last\x18\x02 \x01(\tR\x04last\x12\x12\n" +
@@ -17310,11 +17409,13 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\apartial\x18' \x01(\bH\x02R\apartial\x88\x01\x01\x12\x16\n" +
 	"\x06period\x18\x12 \x01(\tR\x06period\x12\x0e\n" +
 	"\x02tz\x18\x13 \x01(\tR\x02tz\x12!\n" +
-	"\fdate_offsets\x18\x14 \x03(\x11R\vdateOffsetsB\v\n" +
+	"\fdate_offsets\x18\x14 \x03(\x11R\vdateOffsets\x12\x17\n" +
+	"\x04only\x18Q \x01(\bH\x03R\x04only\x88\x01\x01B\v\n" +
 	"\t_quantileB\x0e\n" +
 	"\f_node_syntaxB\n" +
 	"\n" +
-	"\b_partial\"\xdd\x06\n" +
+	"\b_partialB\a\n" +
+	"\x05_only\"\xdd\x06\n" +
 	"\x0fExplainResponse\x12\x18\n" +
 	"\averdict\x18\x01 \x01(\tR\averdict\x12\x19\n" +
 	"\x05doubt\x18\x02 \x01(\tH\x00R\x05doubt\x88\x01\x01\x12%\n" +
