@@ -123,6 +123,12 @@ func TestQuery_FindsUnitsOfPrometheus(t *testing.T) {
 				t.Errorf("%s, until %d: the units are %q, want %q", state, to, got, want)
 			}
 		}
+
+		// No total serves this selector.
+		q := window.Query{Metric: `lat{route=~"1|",__unit__!="hours"}`, Span: spanOf(100, 140)}
+		if got := mustQuery(t, db.DB, q).AllUnits(); !slices.Equal(got, []string{"milliseconds", "seconds"}) {
+			t.Errorf("%s: %s has the units %q, want milliseconds and seconds", state, q.Metric, got)
+		}
 	}
 	f("in memory")
 	mustFlush(t, db.DB)

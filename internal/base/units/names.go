@@ -50,7 +50,9 @@ func ofMetricName(name string) Unit {
 
 // InName finds the unit among the words of a name, such as latency_ms, durationMs or age_days_p99.
 func InName(name string) (found Mention) {
-	words := SplitWords(strings.ReplaceAll(attachedUnitPattern().ReplaceAllString(name, "$1 $2"), "/", " slash "))
+	last := strings.LastIndexByte(name, '_') + 1 // the pattern is slow on a long text
+	name = name[:last] + attachedUnitPattern().ReplaceAllString(name[last:], "$1 $2")
+	words := SplitWords(strings.ReplaceAll(name, "/", " slash "))
 	for n := len(words); n > 1 && (StatisticPattern().MatchString(words[n-1]) || words[n-1] == "min" && IsTypical(words[n-2])); n-- {
 		words = words[:n-1] // drop a trailing statistic, as in latency_ms_p99
 	}

@@ -110,13 +110,11 @@ func Of(name, stated string) Unit {
 	}
 
 	// In UCUM, text in braces is a comment, so {request} equals 1. But senders also write {bytes}.
-	code, comment, _ := strings.Cut(stated, "{")
-	comment, isClosed := strings.CutSuffix(comment, "}")
-	switch {
-	case isClosed && code == "":
+	code, rest, _ := strings.Cut(stated, "{")
+	comment, rest, _ := strings.Cut(rest, "}")
+	code += rest
+	if code == "" {
 		return cmp.Or(OfWord(comment), byCode["1"])
-	case !isClosed:
-		code = stated
 	}
 	return cmp.Or(Lookup(code), Unit{Code: code, Symbol: code})
 }
