@@ -118,8 +118,8 @@ type labelUsage struct {
 	// isGroupedByUnit is true for each selector that is inside an expression with the clause "by
 	// (unit)" or "on (unit)".
 	isGroupedByUnit map[*parser.VectorSelector]bool
-	// unitMerges counts the aggregations around each selector that combine numbers, and do not group by unit.
-	unitMerges map[*parser.VectorSelector]int
+	// aggregations lists those around each selector that combine numbers.
+	aggregations map[*parser.VectorSelector][]*parser.AggregateExpr
 }
 
 // collectLabelUsage finds the label names that an expression groups by, joins on or relabels. The
@@ -128,7 +128,7 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 	usage := labelUsage{
 		groupingLabelNames:     make(map[string]bool),
 		aliasesUsedInSelectors: make(map[string]bool), isGroupedByUnit: make(map[*parser.VectorSelector]bool),
-		unitMerges: make(map[*parser.VectorSelector]int),
+		aggregations: make(map[*parser.VectorSelector][]*parser.AggregateExpr),
 	}
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		names, _ := groupingOrSourceLabels(node)
@@ -144,8 +144,8 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 				return kept && slices.Contains(names, unitLabel)
 			})
 			for _, outer := range path {
-				if n, ok := outer.(*parser.AggregateExpr); ok && n.Op != parser.COUNT && n.Op != parser.GROUP && !groupsByUnit(n.Without, n.Grouping) {
-					usage.unitMerges[selector]++
+				if n, ok := outer.(*parser.AggregateExpr); ok && n.Op != parser.COUNT && n.Op != parser.GROUP {
+					usage.aggregations[selector] = append(usage.aggregations[selector], n)
 				}
 			}
 		}
@@ -154,19 +154,24 @@ func collectLabelUsage(e parser.Expr) labelUsage {
 	return usage
 }
 
-func groupsByUnit(isWithoutClause bool, labelNames []string) bool {
-	return !isWithoutClause && (slices.Contains(labelNames, unitLabel) || slices.Contains(labelNames, window.PrometheusUnitLabel))
-}
+var unitLabels = []string{unitLabel, window.PrometheusUnitLabel}
 
-// isMergedByEngine reports whether an aggregation outside r combines its series, whatever their units.
-func (v *evaluation) isMergedByEngine(r *sketchQuery) bool {
-	own := 0
-	for _, o := range r.labelOperations {
-		if o.relabeling == nil && !groupsByUnit(o.isWithoutClause, o.labelNames) {
-			own++
+// unitLabelsMergedByEngine returns the unitLabels by which an aggregation outside r does not group.
+func (v *evaluation) unitLabelsMergedByEngine(r *sketchQuery) []string {
+	return slices.DeleteFunc(slices.Clone(unitLabels), func(label string) bool {
+		merges := 0
+		for _, n := range v.labelUsage.aggregations[r.selector] {
+			if n.Without || !slices.Contains(n.Grouping, label) {
+				merges++
+			}
 		}
-	}
-	return v.labelUsage.unitMerges[r.selector] > own
+		for _, o := range r.labelOperations {
+			if o.relabeling == nil && (o.isWithoutClause || !slices.Contains(o.labelNames, label)) {
+				merges--
+			}
+		}
+		return merges <= 0
+	})
 }
 
 // groupingOrSourceLabels returns the label names that an aggregation, a binary operator or a

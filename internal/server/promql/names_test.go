@@ -96,7 +96,7 @@ func TestEval_Units(t *testing.T) {
 	const ofJobs = `histogram_quantile(0.5, sum by (job) (rate(lat[1m])))`
 	for expression, isRejected := range map[string]bool{
 		ofJobs: false, "count(" + ofJobs + ")": false, `max by (unit) (histogram_quantile(0.5, rate(lat[1m])))`: false,
-		"max(" + ofJobs + ")": true, `sum(rate(lat_sum[1m]) > 1)`: true,
+		"max(" + ofJobs + ")": true, `sum(rate(lat_sum[1m]) > 1)`: true, `max by (__unit__) (` + ofJobs + `)`: true,
 	} {
 		if _, err := apart.eval(expression, instant(600)); strings.Contains(fmt.Sprint(err), "different units") != isRejected {
 			t.Errorf("%s fails with %v, want it rejected for its units: %t", expression, err, isRejected)
@@ -112,6 +112,7 @@ func TestUnits_IncludeThoseOfPrometheus(t *testing.T) {
 		`histogram_quantile(0.5, sum(rate(lat{__unit__="milliseconds"}[1m])))`: false,
 		`histogram_quantile(0.5, sum by (__unit__) (rate(lat[1m])))`:           false,
 		`max by (__unit__) (histogram_quantile(0.5, rate(lat[1m])))`:           false,
+		`max by (unit) (histogram_quantile(0.5, rate(lat[1m])))`:               true,
 	} {
 		if _, err := s.eval(expression, instant(600)); (err != nil) != isRejected {
 			t.Errorf("%s fails with %v, want it rejected: %t", expression, err, isRejected)

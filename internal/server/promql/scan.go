@@ -31,14 +31,14 @@ type scanNeeds struct {
 // windows and result labels, as the two sides of x_sum / x_count do.
 type scan struct {
 	*evaluation
-	scanNeeds                 // of all readers together
-	key          string       // equal for queries that may share a scan
-	first        *sketchQuery // any reader, for the selector
-	labelPlan    resultLabelPlan
-	requested    []window.Span
-	numReaders   int  // that have not finished
-	needsLiveSet bool // a reader has results for series without values
-	needsOneUnit bool // the series of a reader are merged afterwards
+	scanNeeds                     // of all readers together
+	key              string       // equal for queries that may share a scan
+	first            *sketchQuery // any reader, for the selector
+	labelPlan        resultLabelPlan
+	requested        []window.Span
+	numReaders       int      // that have not finished
+	needsLiveSet     bool     // a reader has results for series without values
+	mergedUnitLabels []string // the series of a reader are merged afterwards, whatever their values of these
 
 	// The other fields are set by fetch.
 	windows      []windowWithStoredSpans
@@ -97,7 +97,7 @@ func (v *evaluation) joinScan(r *sketchQuery, needs scanNeeds) (s *scan, firstCo
 	s.extremes, s.needsLiveSet = s.extremes || needs.extremes, s.needsLiveSet || !r.dropsEmptyGroups
 	s.needsFullyCoveredBuckets = s.needsFullyCoveredBuckets || needs.needsFullyCoveredBuckets
 	s.pointsChargedPerValue += max(1, needs.pointsChargedPerValue)
-	s.needsOneUnit = s.needsOneUnit || v.isMergedByEngine(r)
+	s.mergedUnitLabels = lists.AppendMissing(s.mergedUnitLabels, v.unitLabelsMergedByEngine(r)...)
 	s.numReaders++
 	return s, func() int {
 		switch {
@@ -137,7 +137,7 @@ func (s *scan) fetch() error {
 		return series, s.hold(addedBytes)
 	}
 	var last evaluate.Series
-	var units []string // of all series
+	var units []string // of the series that are merged afterwards
 	r := s.first
 	n := evaluate.Numbers{Bound: r.estimateOrBound, ExcludeEdges: true, Extremes: s.extremes, InnerWindows: s.needsFullyCoveredBuckets}
 	n.OmitOutages = r.estimateOrBound == evaluate.Estimate
@@ -150,7 +150,10 @@ func (s *scan) fetch() error {
 			return errNodesCollide
 		}
 		series.numbers, last = numbers, numbers
-		if !slices.Equal(units, numbers.Units) {
+		keepsApart := func(label string) bool {
+			return !slices.Contains(s.mergedUnitLabels, label) && series.labels.Has(label)
+		}
+		if len(s.mergedUnitLabels) > 0 && !slices.Equal(units, numbers.Units) && !slices.ContainsFunc(unitLabels, keepsApart) {
 			units = lists.SortedSet(append(units, numbers.Units...))
 		}
 		points := len(numbers.Windows) * len(s.requested) / max(len(s.requested), len(numbers.Spans)) // without inner windows
@@ -177,9 +180,7 @@ func (s *scan) fetch() error {
 		return err
 	}
 	s.completeness = a.Completeness
-	if !s.needsOneUnit {
-		units = a.Units
-	}
+	units = lists.SortedSet(append(units, a.Units...))
 	if s.readsValues() {
 		if err := plot.CheckUnits(r.name, units); err != nil {
 			return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
