@@ -109,14 +109,15 @@ func Of(name, stated string) Unit {
 		return ofMetricName(name)
 	}
 
-	// In UCUM, text in braces is a comment, so {request} equals 1. But senders also write {bytes}.
+	// In UCUM, text in braces is a comment, so {request} equals 1. But senders also write {bytes}. Things that are only
+	// counted, such as {bits} and {cycles}, stay comments, because the table lacks their singular.
 	code, rest, _ := strings.Cut(stated, "{")
 	comment, rest, _ := strings.Cut(rest, "}")
 	code += rest
-	if code == "" {
-		return cmp.Or(OfWord(comment), byCode["1"])
+	if u := OfWord(comment); code == "" && u.Factor != 0 {
+		return u
 	}
-	return cmp.Or(Lookup(code), Unit{Code: code, Symbol: code})
+	return cmp.Or(Lookup(cmp.Or(code, "1")), Unit{Code: code, Symbol: code})
 }
 
 // Duration returns the duration of the value 1, or 0 unless u is a unit of Time.
@@ -127,9 +128,13 @@ func (u Unit) Duration() time.Duration {
 	return time.Duration(u.Factor) * time.Duration(math.Pow10(9+u.Exponent))
 }
 
-// Differ reports whether two of the units are known to differ, because both are in the table.
+// Differ reports whether two of the units are known to differ, because both are in the table. Bits and cycles are
+// counted, so they may be what the unit 1 stands for.
 func Differ(list ...Unit) bool {
-	known := slices.DeleteFunc(slices.Clone(list), func(u Unit) bool { return u.Dimension == Unknown })
+	hasCount := slices.Contains(list, byCode["1"])
+	known := slices.DeleteFunc(slices.Clone(list), func(u Unit) bool {
+		return u.Dimension == Unknown || hasCount && u.Factor == 0 && u.Dimension != Other
+	})
 	return len(slices.Compact(known)) > 1
 }
 

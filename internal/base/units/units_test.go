@@ -54,7 +54,7 @@ func TestDiffer_OnlyUnitsOfTheTable(t *testing.T) {
 		}
 	}
 	f(true, false, "us,µs,μs,microseconds", "s,sec,second,s{cpu}", "ms,Milliseconds", "By,byte,B,{bytes}", "Cel,celsius",
-		"%,percent", "1,{request},{requests},ratio,", "KiBy,kibibytes,KiB", "token,token", "{packet}/s,{packets}/s")
-	f(false, false, ",ms", "token,{token}", "token,word", "ms,token,millis", "Mb,MB", ",1,token", "By/s,By")
+		"%,percent", "1,{request},{requests},ratio,", "KiBy,kibibytes,KiB", "token,token", "{cycle},{cycles}", "{bit},{bits}", "{packet}/s,{packets}/s")
+	f(false, false, ",ms", "token,{token}", "token,word", "ms,token,millis", "Mb,MB", ",1,token", "By/s,By", "cycles,{cycle}", "bit,{bits}")
 	f(false, true, "ms,s", "ms,token,s", "1,ms", "1,%", "m,min", "kBy,KiBy", "By,bit", "{ms},{s}", ",By,s")
 }
