@@ -654,7 +654,7 @@ func (p *planner) countQuarantines(span window.Span) (n int, _ error) {
 	requested := Quarantine{Deletion: Deletion{Nodes: p.query.Nodes, Span: span}}
 	for i := range p.snapshotState.quarantineRules {
 		r := &p.snapshotState.quarantineRules[i]
-		if r.Release || window.Metric(r.Metric).Name() != p.selection.selector.Name() || !r.mayOverlap(&requested) {
+		if r.Release || window.Metric(r.Metric).Name() != p.selection.selector.Name() || !r.MayOverlap(&requested) {
 			continue
 		}
 

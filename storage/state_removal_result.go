@@ -63,7 +63,7 @@ func (run *removalRun) finishSegment(log *slog.Logger) {
 	}
 
 	message := [...]string{removalDelete: "deleted", removalQuarantine: "quarantined", removalRelease: "released"}[run.kind]
-	log = log.With("metric", run.Metric, "index", run.index,
+	log = log.With("metric", run.selector.String(), "index", run.index,
 		"from", window.FormatTime(run.alignedSpan.From), "to", window.FormatTime(run.alignedSpan.To), "whole", run.isWhole)
 	if c.lacksEarlierSteps {
 		log.Info(message)

@@ -20,7 +20,7 @@ const (
 // in the last hour.
 type ChangesQuery struct {
 	// Names are patterns of metric names, such as "http_*", in the syntax of CompileNodes. Nil selects all. Each may
-	// end with the conditions of a Selector, as in `http_*{env="prod"}`. These also match metrics with further labels.
+	// end with the conditions of a Selector, as in `http_*{env="prod"}`.
 	Names []string
 	// Exclude has patterns of names to leave out.
 	Exclude []string

@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -61,7 +62,11 @@ type selectionRequest interface {
 // whether the request selects every node.
 func selectionFromProto(r selectionRequest, now time.Time) (d Deletion, all bool, err error) {
 	d = Deletion{Nodes: r.GetNodes(), Align: window.Strict, AllowCoarsening: r.GetAllowCoarsening()}
-	if d.Metric, err = CanonicalSelector(SelectorOf(r, r.GetMetric())); err != nil {
+	selector := r.GetMetric()
+	if r.GetOnly() {
+		selector = match.FromStored(selector) // unlike SelectorOf, this keeps a *
+	}
+	if d.Metric, err = CanonicalSelector(selector); err != nil {
 		return Deletion{}, false, err
 	}
 	if d.NodeSyntax, err = window.ParseNodeSyntax(r.GetNodeSyntax()); err != nil {

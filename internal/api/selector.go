@@ -42,7 +42,7 @@ func CanonicalSelector(text string) (window.Metric, error) {
 	return window.Metric(sel.String()), withSelectorText(err, text)
 }
 
-// SelectorOf returns the selector that a text of a request stands for. The Go client and the gateway send the selectors
+// SelectorOf returns the selector that a text of a read stands for. The Go client and the gateway send the selectors
 // of reads in the stored form with the field "only", which every release reads alike.
 func SelectorOf(r interface{ GetOnly() bool }, text string) string {
 	if r.GetOnly() {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -113,7 +114,7 @@ func TestRemoval_NeedsAStarOrOnlyIfTheReadingsDiffer(t *testing.T) {
 		m.expect("Quarantine", of("pay")+`,"release":true`, `"values":"0"`)
 
 		m.expect("Delete", of(`pay{route="/a"}`)+`,"only":true`, `"values":"1"`)
-		m.expect("Delete", of(`pay{route="/a",*}`), `"values":"2"`)
+		m.expect("Delete", of(`pay{route="/a",*}`)+`,"only":true`, `"values":"2"`)
 	})
 }
 
@@ -135,6 +136,9 @@ func TestQuarantine_CoversLaterLabelSetsAndEndsByItsOwnText(t *testing.T) {
 		m.expect("Quarantine", `"metric":"pay{only}",`+bad, `"values":"1"`)
 		m.expect("Quarantines", "", `"metric":"pay{only}"`)
 		m.expect("Quarantine", `"metric":"pay{version=\"2\"}",`+bad, `"values":"1"`)
+
+		// The text of another node's quarantine needs the check.
+		m.expect("Quarantine", `"metric":"pay","nodes":["good"]`+release, `"reason":"further_labels"`)
 		m.expect("Quarantine", `"metric":"pay",`+bad+release, `"values":"1"`)
 		m.add("pay", "bad", "1m")
 		m.expect("Query", `"metric":"pay"`, `"count":"3"`)
@@ -147,6 +151,7 @@ func TestDelete_OfAWholeMetricEndsTheQuarantineWithItsText(t *testing.T) {
 		m := guardedMember{t, dial(t, startWithMonths(t).Addr(0)).post}
 		m.add("pay", "bad", "1m")
 		m.expect("Quarantine", `"metric":"pay","nodes":["bad"]`, `"values":"1"`)
+		m.expect("Quarantine", `"metric":"pay","last":"1h"`, `"values":"0"`)
 		m.expect("Delete", `"metric":"pay","whole_metric":true`, `"aside":"1"`)
 
 		m.add("pay", "bad", "1m")

@@ -2860,7 +2860,7 @@ type QueryRequest struct {
 	// it moves to midnight UTC like the end of a period. Otherwise the window is widened.
 	DateOffsets []int32 `protobuf:"zigzag32,43,rep,packed,name=date_offsets,json=dateOffsets,proto3" json:"date_offsets,omitempty"`
 	// Reads a selector that is the text of a metric as if it ended with "only". Unlike that word, this field also works with
-	// a server of 0.11.0, which ignores it and always reads such a text that way.
+	// a server of 0.11.0, which always reads such a text that way. It ignores the field in binary protobuf, but not in JSON.
 	Only          *bool `protobuf:"varint,81,opt,name=only,proto3,oneof" json:"only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -7429,8 +7429,9 @@ func (x *QuarantinesResponse) GetMissingClusters() *structpb.ListValue {
 
 // QuarantineInfo describes a quarantine, or a partial release of earlier quarantines.
 type QuarantineInfo struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Metric string                 `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A selector. If it has no operator but =, it ends with * or "only". Federation has the stored form instead.
+	Metric string `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
 	// Node globs. Empty means every node.
 	Nodes []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	// Absent for an open end.
@@ -15845,7 +15846,7 @@ func (x *PeerSendersResponse) GetSince() *timestamppb.Timestamp {
 type ChangesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Patterns of metric names, such as "http_*". The default is all names. Each may end with the conditions of a
-	// selector, which also match metrics with further labels.
+	// selector.
 	Names []string `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
 	Last  string   `protobuf:"bytes,2,opt,name=last,proto3" json:"last,omitempty"`
 	From  string   `protobuf:"bytes,3,opt,name=from,proto3" json:"from,omitempty"`
