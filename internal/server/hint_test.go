@@ -33,19 +33,18 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 			}
 
 			for _, method := range []string{"Query", "Outliers", "Nodes"} {
-				f(method, `{"metric":"x{job=\"a\"}"}`, http.StatusNotFound, `query 'x{job=\"a\",*}'`)
-				f(method, `{"metric":"x[5m]"}`, http.StatusBadRequest, `query 'x{*}' with last=5m`)
+				f(method, `{"metric":"x_bucket{job=\"a\"}"}`, http.StatusNotFound, `query 'x{job=\"a\"}'`)
+				f(method, `{"metric":"x[5m]"}`, http.StatusBadRequest, `query x with last=5m`)
 			}
-			f("Query", `{"metric":"x"}`, http.StatusNotFound, `; query 'x{*}': unknown metric`)
-			f("Query", `{"metric":"x_sum{instance=\"web-1\"}"}`, http.StatusNotFound, `'x{*}' with stats=sum, nodes=web-1`)
-			f("Query", `{"metric":"old","last":"1h"}`, http.StatusOK, `query 'old{*}'`)
+			f("Query", `{"metric":"x_bucket"}`, http.StatusNotFound, `; query x: unknown metric`)
+			f("Query", `{"metric":"x_sum{instance=\"web-1\"}"}`, http.StatusNotFound, `x with stats=sum, nodes=web-1`)
 			f("Query", `{"metric":"x{*}","quantiles":[99.9]}`, http.StatusBadRequest, `p99.9 is the quantile 0.999`)
 			f("Query", `{"metric":"x{*}","by":"job"}`, http.StatusBadRequest, `use group_by`)
-			f("Explain", `{"metric":"lat","base_metric":"x_count","last":"1h"}`, http.StatusNotFound, `query 'x{*}'`)
-			f("Explain", `{"metric":"x_sum{job=\"a\",*}","base_metric":"x_sum","last":"1h"}`, http.StatusNotFound, `'x{job=\"a\",*}'`)
-			f("Query", `{"metric":"x{env=\"e\",job=\"a\"}"}`, http.StatusNotFound, `'x{job=\"a\",*}', which leaves out env=\"e\"`)
+			f("Explain", `{"metric":"lat","base_metric":"x_count","last":"1h"}`, http.StatusNotFound, `query x`)
+			f("Explain", `{"metric":"x_sum{job=\"a\",*}","base_metric":"x_sum","last":"1h"}`, http.StatusNotFound, `'x{job=\"a\"}'`)
+			f("Query", `{"metric":"x{env=\"e\",job=\"a\",only}"}`, http.StatusNotFound, `'x{job=\"a\"}', which leaves out env=\"e\"`)
 			f("Query", `{"metric":"x[5m] * 2"}`, http.StatusBadRequest, `last=5m, which leaves out a part of the expression`)
-			f("Query", `{"metric":"x_count[5m]"}`, http.StatusBadRequest, `if x_count is a metric of its own, query 'x_count{*}'`)
+			f("Query", `{"metric":"x_count[5m]"}`, http.StatusBadRequest, `if x_count is a metric of its own, query x_count`)
 
 			// Each hint is also data.
 			f("Query", `{"metric":"x_sum{job=\"a\"}"}`, http.StatusNotFound, `"reason":"histogram_series"`)
@@ -55,7 +54,7 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 			f("Metrics", `{"selector":"x{env=\"e\"}"}`, http.StatusOK, `"unmet_conditions"`)
 			f("Metrics", `{"selector":"x{instance!=\"web-1\"}"}`, http.StatusOK, `"node_label"`)
 			for _, method := range []string{"Query", "Outliers", "Explain"} {
-				f(method, `{"metric":"old","last":"10m"}`, http.StatusOK, `"further_labels"`)
+				f(method, `{"metric":"old{instance=\"web-1\"}","last":"10m"}`, http.StatusOK, `"node_label"`)
 			}
 
 			request := &dmtv1.QueryRequest{Metric: "x{*}", By: "node", GroupBy: []string{"jb"}}
@@ -71,8 +70,8 @@ func TestHints_AreTheSameOnMemberAndGateway(t *testing.T) {
 
 		// A hint keeps the selected clusters.
 		tracker := newAuthClient(t, gateway, nil).tracker()
-		_, err := tracker.Query(t.Context(), &dmtv1.QueryRequest{Metric: `x{dmt_cluster="c0",job="b"}`})
-		wantReason(t, err, api.ReasonUnknownMetric, `query 'x{dmt_cluster="c0",*}'`)
+		_, err := tracker.Query(t.Context(), &dmtv1.QueryRequest{Metric: `x_bucket{dmt_cluster="c0",job="b"}`})
+		wantReason(t, err, api.ReasonUnknownMetric, `query 'x{dmt_cluster="c0"}'`)
 	})
 }
 
@@ -88,11 +87,11 @@ func TestHints_StayInTheScopeOfTheToken(t *testing.T) {
 		limited := shareToken(t, &dmtv1.Token{Name: "limited", Role: "read", Metrics: scope}, member.withToken(admin))
 
 		for _, server := range []authClient{member, newAuthClient(t, startGateway(t, nil, c).Addr(), nil)} {
-			for _, metric := range []string{"secret", "secret_bucket", `secret{a="b"}`, `secret_sum{a="b"}`} {
+			for _, metric := range []string{"secret_bucket", `secret{a="b",only}`, `secret_sum{a="b"}`} {
 				for secret, wantsHint := range map[string]bool{admin: true, limited: false} {
 					request := &dmtv1.QueryRequest{Metric: metric}
 					_, err := server.withToken(secret).tracker().Query(t.Context(), request)
-					if hasHint := strings.Contains(fmt.Sprint(err), "secret{*}"); err == nil || hasHint != wantsHint {
+					if hasHint := strings.Contains(fmt.Sprint(err), "query secret"); err == nil || hasHint != wantsHint {
 						t.Errorf("Query(%s) = %v, want a hint: %t", metric, err, wantsHint)
 					}
 					if detail, _ := api.FromError(err); (detail.GetHint() != nil) != wantsHint {

@@ -86,7 +86,7 @@ func TestExplainPage_ShowsVerdictsAndErrors(t *testing.T) {
 		wantPage(t, c, explainPath("none{*}"), 200, "too small to explain")
 		wantPage(t, c, explainPath("few"), 200, "too few values")
 		wantPage(t, c, explainPath("never"), 200, "No values have been recorded")
-		for _, narrow := range []string{"lat_us", `lat_us{route="/a"}`} {
+		for _, narrow := range []string{"lat_us{only}", `lat_us{route="/a"}`} {
 			wantPage(t, c, linkAfter(t, c, explainPath(narrow), `id="widen"`), 200, "one selector")
 		}
 		for param, text := range map[string]string{

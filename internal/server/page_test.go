@@ -59,8 +59,8 @@ func TestPage_ShowsMetrics(t *testing.T) {
 				t.Errorf("a name is not escaped in\n%s", body)
 			}
 		}
-		f("/?q=rtt", 200, `<a href="./metric?metric=rtt%7B%2A%7D">rtt</a>`)
-		f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="./metric?last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">rtt{*}</a>`)
+		f("/?q=rtt", 200, `<a href="./metric?metric=rtt">rtt</a>`)
+		f("/metric?metric=rtt%7Bto=%22b%22%7D&tz=UTC", 200, `<a href="./metric?last=1h&amp;metric=rtt&amp;tz=UTC">rtt</a>`)
 		f("/metric?metric=rtt%7B*%7D&tz=UTC", 200, "Group by", `<a href="./metric?by=to&amp;last=1h&amp;metric=rtt%7B%2A%7D&amp;tz=UTC">to</a>`)
 		if body := f("/metric?metric=rtt", 200, "Show p99", "p99=off"); strings.Contains(body, ">p99</text>") {
 			t.Error("the plot shows p99 although it was not requested")
@@ -219,7 +219,8 @@ func TestPage_ShowsResourceLabels(t *testing.T) {
 			t.Error("the page of one unit warns of mixed units")
 		}
 		f("/metric?metric=lat", "different units (ms, s, none)", ">job</a>", ">unit</a>")
-		f("/metric?metric=lat&by=unit", param(`lat{unit="ms"}`), param(`lat{__res_unit=""}`))
+		f("/metric?metric=lat&by=unit", param(`lat{unit="ms"}`), param(`lat{unit=""}`))
+		f("/metric?metric=lat{only}&by=unit", param(`lat{unit="ms",only}`), param(`lat{__res_unit="",only}`))
 		f("/metric?"+param(`lat{unit="ms"}`), "1 value of 1 node")
 		f("/metric?"+param(`lat{__res_unit=""}`), "1 value of 1 node")
 
@@ -285,8 +286,8 @@ func TestPage_ThroughAGateway(t *testing.T) {
 		c := dial(t, startGateway(t, nil, a, b).Addr())
 
 		wantPage(t, c, "/?sort=p99", http.StatusOK, `>lat_ms</a></td><td class="n">20 ms</td>`, "Gateway to 2 clusters")
-		wantPage(t, c, "/?q=lat_ms_bucket%7B%7D", http.StatusOK, ">lat_ms{*}</a>?")
-		wantPage(t, c, "/metric?metric=lat_ms", http.StatusOK, ">lat_ms{*}</a>?")
+		wantPage(t, c, "/?q=lat_ms_bucket%7B%7D", http.StatusOK, ">lat_ms</a>?")
+		wantPage(t, c, "/metric?metric=lat_ms_count", http.StatusOK, ">lat_ms</a>?")
 		wantPage(t, c, "/metric?metric=lat_ms%7B*%7D&by=dmt_cluster,node", http.StatusOK,
 			"dmt_cluster=&#34;c0&#34;,node=&#34;web-1&#34;: 10 ms", "dmt_cluster=&#34;c1&#34;,node=&#34;web-2&#34;: 30 ms")
 		wantPage(t, c, "/metric?metric=other_1&by=dmt_cluster", http.StatusOK, "dmt_cluster=&#34;c1&#34;: 1")

@@ -46,7 +46,9 @@ func TestSelector_PicksTheSameValuesAsInPromQL(t *testing.T) {
 			braces := "{" + strings.Join(conditions, ",") + "}"
 
 			var query struct {
-				Results []struct{ Stats []struct{ Value float64 } }
+				Results []struct {
+					Shape struct{ Stats []struct{ Value float64 } }
+				}
 			}
 			status, body := c.post("Query", fmt.Sprintf(`{"metric":%q,"stats":["sum"]}`, "lat"+braces))
 			if err := json.Unmarshal([]byte(body), &query); err != nil || status != 200 {
@@ -54,7 +56,7 @@ func TestSelector_PicksTheSameValuesAsInPromQL(t *testing.T) {
 			}
 			got := "0"
 			for _, result := range query.Results {
-				got = strconv.FormatFloat(result.Stats[0].Value, 'f', -1, 64)
+				got = strconv.FormatFloat(result.Shape.Stats[0].Value, 'f', -1, 64)
 			}
 
 			expression := fmt.Sprintf("sum(increase(lat_sum%s[1h])) or vector(0)", braces)
@@ -179,7 +181,7 @@ func TestFederation_ReadsSelectorsInTheStoredForm(t *testing.T) {
 				{Kind: dmtv1.ReadRequest_NODES, Query: &dmtv1.QueryRequest{Metric: selector}},
 				{Kind: dmtv1.ReadRequest_METRICS, Search: &dmtv1.MetricSearch{Selector: selector}},
 			} {
-				req.ClusterId, req.Precision = begun.GetClusterId(), begun.GetPrecision()
+				req.ClusterId, req.Precision, req.Grid = begun.GetClusterId(), begun.GetPrecision(), begun.GetRetained()
 				stream, err := member.Read(t.Context(), req)
 				if err != nil {
 					t.Fatal(err)
