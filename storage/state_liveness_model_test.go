@@ -10,6 +10,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -89,7 +90,7 @@ func (m *tierModel) expireSignals() {
 }
 
 func (m *tierModel) deleteSignals(d Deletion) {
-	sel, err := window.ParseSelector(d.Metric)
+	sel, err := match.ParseStored(d.Metric)
 	nodes, nodesErr := window.CompileNodes(d.Nodes)
 	if err := errors.Join(err, nodesErr); err != nil {
 		panic(err)

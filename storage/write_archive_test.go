@@ -201,7 +201,7 @@ func describeReads(db *DB, r *rand.Rand, days int) map[string][]any {
 		describeListings(db, f, func(kind string, values ...any) { note(fmt.Sprint(kind, f.Names, len(f.Labels), f.Span), values...) })
 	}
 
-	for _, selector := range []string{metric, "lat{*}", `lat{pod=~"pod-.*1"}`, `lat{pod=~".+",job="j1"}`, "rpc{*}", serviceMetric(pod), "lat"} {
+	for _, selector := range []string{metric, "lat{*}", `lat{pod=~"pod-.*1"}`, `lat{pod=~".+",job="j1"}`, "rpc{*}", serviceMetric(pod), "lat{only}", string(window.Metric(metric).Only())} {
 		q := window.Query{Metric: window.Metric(selector), Span: []window.Span{span, {}}[r.IntN(2)], Quantiles: []float64{0.5}}
 		q.Nodes = [][]string{nil, nil, {node}, {"pod-1*", "none*"}}[r.IntN(4)]
 		q.GroupBy = [][]string{nil, {"job"}, {"pod"}}[r.IntN(3)]

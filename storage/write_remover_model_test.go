@@ -371,7 +371,7 @@ func (m *tierMachine) checkNodes(metric window.Metric) {
 			want[f.node] += uint64(len(f.values))
 		}
 	}
-	nodes, _, err := m.db.Nodes(context.Background(), metric, federation.Grid{})
+	nodes, _, err := m.db.Nodes(context.Background(), metric.Only(), federation.Grid{})
 	for _, n := range nodes {
 		got[n.Node] = n.Count
 	}

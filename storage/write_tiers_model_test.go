@@ -409,8 +409,8 @@ var (
 		`m{__res_job="x"}`, `m{__res_job="x",__res_unit="s"}`, `m{__res_job="y",__res_unit="ms"}`, `m{__res_job="y",a="1"}`,
 	})
 	genSelector = rapid.SampledFrom([]string{
-		"m", "m", "m", "m", "n", "n", "n", "n", "o", `m{a="1"}`, "m{*}", `m{a="1",*}`, `m{a=~".+"}`, `m{a!="1",b=~"x|y"}`, `m{b!~"x"}`, `m{a="3",*}`, "o{*}", "n{*}",
-		`m{job="x"}`, `m{a="1",job="y"}`, `m{job!="x"}`, `m{__res_job=""}`,
+		"m{only}", "m{only}", "m{only}", "m", "n{only}", "n", "n", "n", "o{only}", `m{a="1",only}`, "m{*}", `m{a="1",*}`, `m{a=~".+"}`, `m{a!="1",b=~"x|y"}`, `m{b!~"x"}`, `m{a="3",*}`, "o{*}", "n{*}",
+		`m{job="x",only}`, `m{a="1",job="y",only}`, `m{job!="x"}`, `m{__res_job="",only}`,
 	})
 )
 

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -228,6 +229,12 @@ func (m *tierMachine) query() {
 	got, err := m.db.Query(withAccount(ctx), q)
 	want, wantErr := m.expectedResult(q)
 	if _, ok := errors.AsType[*window.InputError](err); ok {
+		return
+	}
+
+	// A read does not wait for the removal of other label sets, although that may decide whether the name is known.
+	isEmpty := len(got.Results)+len(want.Results) == 0 && errors.Is(cmp.Or(err, wantErr), window.ErrUnknownMetric)
+	if isEmpty && !errors.Is(err, wantErr) && len(m.db.RemovalsInProgress()) > 0 {
 		return
 	}
 	if !errors.Is(err, wantErr) {

@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -67,7 +68,7 @@ func TestHideInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 			texts := make(Dictionary)
 			texts.AddMetric(m)
 			text, rest := words.RevealInSelector(hidden, texts)
-			revealed, err := window.ParseSelector(text)
+			revealed, err := match.ParseStored(text)
 			if err != nil || revealed.Match(m) != original.Match(m) || len(rest) == 0 && text != original.String() {
 				t.Fatalf("%s is revealed as %s (%v), which differs for %s", original, text, err, m)
 			}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -22,11 +23,11 @@ func TestReplaceInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 		"m", "m{*}", `m{user="x"}`, `m{user="x",*}`, `m{user!="x"}`, `m{user="a\"b\\c"}`, `m{user!="a\"b\\c"}`, `m{job="x"}`, `m{__res_job=""}`,
 		`m{__res_job="y",*}`, `m{user!=""}`, `m{user=~".",other!~".+"}`, `m{user=~""}`,
 	} {
-		original, err := window.ParseSelector(selector)
+		original, err := match.ParseStored(selector)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := ReplaceInSelector(original.String(), func(text string) string { return text }); got != original.String() {
+		if got := ReplaceInSelector(match.Stored(original), func(text string) string { return text }); got != match.Stored(original) {
 			t.Errorf("ReplaceInSelector(%s) without a change = %s", selector, got)
 		}
 
@@ -37,7 +38,7 @@ func TestReplaceInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 		for _, m := range metrics {
 			texts := make(Dictionary)
 			texts.AddMetric(m)
-			revealed, err := window.ParseSelector(ReplaceInSelector(hidden, texts.Reveal))
+			revealed, err := match.ParseStored(ReplaceInSelector(hidden, texts.Reveal))
 			if err != nil || revealed.Match(m) != original.Match(m) {
 				t.Errorf("%s is revealed as %s (%v), which differs for %s", selector, revealed, err, m)
 			}

@@ -78,7 +78,7 @@ func TestFilters_KeepOtherConditions(t *testing.T) {
 		}
 		f(`lat{code=~"2.*"}`, "route", `lat{code=~"2.*",route="/a"}`, `lat{code=~"2.*",route="/c"}`)
 		f(`lat{code=~"2.*"}`, "code", `lat`, `lat{code="200"}`, `lat{code="500"}`)
-		f(`lat{code="500",route="/b"}`, "route", `lat{code="500"}`, `lat{code="500",route="/b"}`)
+		f(`lat{code="500",route="/b"}`, "route", `lat{code="500",route="/b"}`, `lat{code="500"}`)
 		f(`lat{__res_job="cart",*}`, "job", `lat`, `lat{job=""}`, `lat{job="cart"}`)
 		f(`lat{only}`, "code", `lat{code="200"}`, `lat{code="500"}`) // the metric without labels has no data
 		f(`lat{typo="x",*}`, "typo", `lat`)
