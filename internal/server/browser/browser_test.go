@@ -377,7 +377,7 @@ func TestFilters_InABrowser(t *testing.T) {
 	b.await("document.querySelectorAll('details[open] a').length === 1 && document.activeElement.value === '<b' && !pendingRequest")
 	b.do(chromedp.Click("details[open] a"))
 	b.await("main.innerText.includes('between 5 and 6') && !document.querySelector('details[open]')")
-	if got, want := eval[string](b, "document.forms.query.metric.value"), `lat{route="z \"<b>&ü",*}`; got != want {
+	if got, want := eval[string](b, "document.forms.query.metric.value"), `lat{route="z \"<b>&ü"}`; got != want {
 		t.Errorf("selector after a click = %s, want %s", got, want)
 	}
 	b.do(chromedp.Click("#filter-route summary"), chromedp.Click("#heading > h1"))
