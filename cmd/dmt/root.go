@@ -96,7 +96,8 @@ func subcommandsFor(args []string) []subcommand {
 
 // rootNotes follows the list of commands in the help and the man page.
 const rootNotes = `Times are RFC 3339 (2026-11-23T10:00Z), a time of today (19:00), Unix seconds, or an age
-(90m, -2d, now-1h). A time or day without a zone is local, unless --tz names a zone.
+(90m, -2d, now-1h). A time or day without a zone is local, unless --tz names a zone. That
+includes the calendar of --period, --hours, --except and --step.
 
 Connection and output flags can also be set in the environment: --addr is DMT_ADDR.
 Commands that run a service or ingest values read all their flags from there too. Flags
