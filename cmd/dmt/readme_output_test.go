@@ -36,12 +36,12 @@ var variableOutput = []struct{ command, pattern string }{
 
 	// The tutorial: its data ends at the wall clock, and its Prometheus measures its own responses.
 	{`rate\(checkout_ms`, `\]\}\]\}((?:,"warnings":\["the newest values of checkout_ms are missing.*"\])?)\}$`},
-	{`dmt plot 'checkout_ms`, `: (\d+) points`},
+	{`dmt plot checkout_ms`, `: (\d+) points`},
 	{`dmt changes`, `checkout_ms: (p9[\d.]+ [\d.]+) times slower`},
 	{`dmt changes`, `median ([\d.]+) ms → ([\d.]+) ms, p99 ([\d.]+) ms → ([\d.]+ m?s)$`},
 	{`dmt changes`, `^dmt explain \S+ -q (\S+) --from (\S+) --to (\S+) --base-from (\S+) --base-to (\S+)$`},
 	{`dmt changes`, `^The (p9[\d.]+) went from ([\d.]+) ms to ([\d.]+ m?s)\.`},
-	{`dmt query 'prometheus_`, `^1 (\d+ .*)$`},
+	{`dmt query prometheus_`, `^1 (\d+ .*)$`},
 }
 
 const (
