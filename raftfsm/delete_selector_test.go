@@ -7,7 +7,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-func TestResolveSelector_ChoosesTheReadingForLaterLabelSets(t *testing.T) {
+func TestChooseReading_IsRightForLaterLabelSets(t *testing.T) {
 	f := func(text string, kind removalKind, want string, skipsCheck bool, quarantined ...string) {
 		t.Helper()
 		var rules []storage.Ruling
@@ -16,16 +16,12 @@ func TestResolveSelector_ChoosesTheReadingForLaterLabelSets(t *testing.T) {
 		}
 
 		sel, _ := window.ParseSelector(text)
-		if got := resolveSelector(sel, kind, rules); got.stored != want || got.isOwn != skipsCheck {
-			t.Errorf("%s is %s as %s, own text: %v; want %s, %v", text, kind, got.stored, got.isOwn, want, skipsCheck)
+		s := removalSelector{kind: kind, written: sel}
+		if got, isOwn := s.chooseReading(rules); got != want || isOwn != skipsCheck {
+			t.Errorf("chooseReading(%v) of %+v = %s, %v, want %s, %v", quarantined, s, got, isOwn, want, skipsCheck)
 		}
 	}
 	f("x", removeValues, "x", false, "x{*}")
-	f("x{*}", removeValues, "x{*}", false)
-
-	f("x", hideValues, "x{*}", false, "x")
-	f("x{only}", hideValues, "x", false)
-
 	f("x", releaseValues, "x{*}", false)
 	f("x", releaseValues, "x{*}", true, "x", "x{*}")
 	f("x", releaseValues, "x", true, "x")

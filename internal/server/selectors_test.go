@@ -109,11 +109,11 @@ func TestRemoval_NeedsAStarOrOnlyIfTheReadingsDiffer(t *testing.T) {
 		m.expect("Delete", of(`pay{route="/b"}`), `"values":"2"`)
 
 		// A delete would take quarantined values too. A release takes no others.
+		m.expect("Quarantine", of("pay")+`,"release":true`, `"values":"0"`)
 		m.expect("Quarantine", of(`pay{version="2",*}`), `"values":"2"`)
 		m.expect("Delete", of(`pay{route="/a"}`), `"reason":"further_labels"`)
 		m.expect("Quarantine", of(`pay{route="/a"}`)+`,"release":true`, `"reason":"further_labels"`)
 		m.expect("Quarantine", of(`pay{route="/a",version="2"}`)+`,"release":true`, `"values":"2"`)
-		m.expect("Quarantine", of("pay")+`,"release":true`, `"values":"0"`)
 
 		m.expect("Delete", of(`pay{route="/a"}`)+`,"only":true`, `"values":"1"`)
 		m.expect("Delete", of(`pay{route="/a",*}`)+`,"only":true`, `"values":"2"`)
@@ -156,6 +156,90 @@ func TestDelete_OfAWholeMetricEndsTheQuarantineWithItsText(t *testing.T) {
 		m.expect("Quarantine", `"metric":"pay","last":"1h"`, `"values":"0"`)
 		m.expect("Delete", `"metric":"pay","whole_metric":true`, `"aside":"1"`)
 
+		m.add("pay", "bad", "1m")
+		m.expect("Query", `"metric":"pay"`, `"count":"1"`)
+	})
+}
+
+func TestRelease_IsRejectedIfItsReadingsEndOtherQuarantines(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		m := guardedMember{t, dial(t, startWithMonths(t).Addr(0)).post}
+		const release = `,"release":true`
+		m.add(`pay{__res_job="shop"}`, "web-1", "1m")
+
+		// No label set has this route yet.
+		m.expect("Quarantine", `"metric":"pay{route=\"/new\",*}","nodes":["web-1"]`, `"values":"0"`)
+		m.expect("Quarantine", `"metric":"pay"`+release, `write 'pay{*}' to include them, or 'pay{only}' to leave them out`)
+		m.expect("PlanRemoval", `"request":{"metric":"pay"`+release+`}`, `"reason":"further_labels"`)
+		m.expect("Quarantine", `"metric":"pay","nodes":["web-2"]`+release, `"values":"0"`)
+		m.expect("Quarantine", `"metric":"pay{only}"`+release, `"values":"0"`)
+		m.add(`pay{route="/new"}`, "web-1", "1m")
+		m.expect("Query", `"metric":"pay"`, `"count":"1"`)
+		m.expect("Quarantine", `"metric":"pay{*}"`+release, `"values":"1"`)
+
+		// A resource label is no further label.
+		m.expect("Quarantine", `"metric":"pay{job=\"shop\"}"`, `"values":"1"`)
+		m.expect("Quarantine", `"metric":"pay"`+release, `"values":"1"`)
+	})
+}
+
+// After the delete of a whole metric, new values are hidden exactly by the quarantines that also cover other metrics.
+func TestDelete_OfAWholeMetricChangesNoOtherQuarantine(t *testing.T) {
+	const own = `pay{route="/a"}`
+	for _, tt := range []struct {
+		quarantines []string
+		isRejected  bool
+		isHidden    bool
+	}{
+		{quarantines: []string{own, `pay{route="/b"}`, `pay{route!="/a",version="2"}`, `other{*}`}},
+		{quarantines: []string{`pay{job="shop",route="/a"}`}},
+		{quarantines: []string{`pay{route="/a",version="2"}`}},
+		{quarantines: []string{`pay{*}`}, isHidden: true},
+		{quarantines: []string{`pay{route="/a",only}`, `pay{*}`}, isHidden: true},
+		{quarantines: []string{own, `pay{*}`}, isRejected: true, isHidden: true},
+		{quarantines: []string{own, `pay{route=~"/.*"}`}, isRejected: true, isHidden: true},
+		{quarantines: []string{own, `pay{route="/a",version="2"}`}, isRejected: true},
+	} {
+		t.Run(strings.Join(tt.quarantines, " "), func(t *testing.T) {
+			t.Parallel()
+			inBubble(t, func(t *testing.T) {
+				m := guardedMember{t, dial(t, startWithMonths(t).Addr(0)).post}
+				const metric = `pay{__res_job="shop",route="/a"}`
+				m.add(metric, "bad", "1m")
+
+				// The quarantines have different nodes, so that none supersedes another.
+				for i, selector := range tt.quarantines {
+					m.expect("Quarantine", fmt.Sprintf(`"metric":%q,"nodes":["bad","n%d"]`, selector, i), `"values"`)
+				}
+
+				if tt.isRejected {
+					m.expect("Delete", fmt.Sprintf(`"metric":%q,"whole_metric":true`, own), `"reason":"further_labels"`)
+					m.expect("Delete", `"metric":"pay{route=\"/a\",*}","whole_metric":true`, `"aside":"1"`)
+				} else {
+					m.expect("Delete", fmt.Sprintf(`"metric":%q,"whole_metric":true`, own), `"values"`)
+				}
+
+				m.add(metric, "bad", "1m")
+				if _, body := m.post("Query", `{"metric":"pay"}`); strings.Contains(body, `"count":"1"`) == tt.isHidden {
+					t.Errorf("a query for a later value returns %s, want it hidden: %v", body, tt.isHidden)
+				}
+			})
+		})
+	}
+}
+
+// A delete with "only" leaves the state of a leader that has failed between its delete and its release.
+func TestDelete_RetryEndsTheQuarantineWithItsText(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		m := guardedMember{t, dial(t, startWithMonths(t).Addr(0)).post}
+		m.add("pay", "bad", "1m")
+		m.expect("Quarantine", `"metric":"pay","nodes":["bad"]`, `"values":"1"`)
+		m.expect("Delete", `"metric":"pay{only}","whole_metric":true`, `"aside":"1"`)
+		m.add("pay", "bad", "1m")
+
+		m.expect("Delete", `"metric":"pay","whole_metric":true`, `"aside":"1"`)
 		m.add("pay", "bad", "1m")
 		m.expect("Query", `"metric":"pay"`, `"count":"1"`)
 	})

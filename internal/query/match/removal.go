@@ -35,7 +35,12 @@ func CheckRemoval(sel window.Selector, isRelease bool, count func(window.Selecto
 	if matched[0] <= matched[1] {
 		return nil
 	}
+	return FurtherLabelsError(sel, "also matches")
+}
+
+// FurtherLabelsError names both readings of a bare selector. relation stands between it and "label sets".
+func FurtherLabelsError(sel window.Selector, relation string) error {
 	return &window.InputError{Field: "metric", Reason: window.ReasonFurtherLabels, Message: fmt.Sprintf(
-		"%s also matches label sets with further labels; write %s to include them, or %s to leave them out",
-		sel, shell.Quote(Stored(sel)), shell.Quote(single.String()))}
+		"%s %s label sets with further labels; write %s to include them, or %s to leave them out",
+		sel, relation, shell.Quote(Stored(sel)), shell.Quote(FromStored(sel.String())))}
 }

@@ -37,7 +37,7 @@ func TestParseStored_RejectsAnInvalidMetric(t *testing.T) {
 	}
 }
 
-// No conversion changes what a selector matches.
+// A selector matches the same metrics after each conversion.
 func FuzzStored(f *testing.F) {
 	for _, text := range []string{"m", "m{only}", `m{a="1"}`, `m{a="1",*}`, `m{a="1",only}`, `m{a=~"1",b=""}`, `m{a="1",a="2"}`} {
 		f.Add(text)
