@@ -3,6 +3,7 @@ package removalcmd
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"regexp"
 	"strings"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // The client limits a call without a deadline to 30 s.
@@ -54,4 +56,25 @@ func TestPrintAffectedCounts_ShowsNoUnknownCountAsZeroInATable(t *testing.T) {
 			t.Errorf("the %s is %q, %v, want it to match %q", format, &out, err, want)
 		}
 	}
+}
+
+// A leader of 0.11.0 would take one label set without a word.
+func TestCheckFurtherLabels_RejectsThemOrWarnsOfAFailedCount(t *testing.T) {
+	sel, _ := window.ParseSelector("pay")
+	f := func(matchedByStar int, countErr error, wantErr, wantWarning string) {
+		t.Helper()
+		count := func(_ context.Context, selector string) (found window.LabelSetMatch, _ error) {
+			found.Visible.Matched = map[string]int{"pay": matchedByStar, "pay{only}": 1}[selector]
+			return found, countErr
+		}
+
+		var warning strings.Builder
+		err := checkFurtherLabels(t.Context(), cli.Streams{Err: &warning}, count, sel)
+		if !strings.Contains(fmt.Sprint(err), wantErr) || !regexp.MustCompile(wantWarning).MatchString(warning.String()) {
+			t.Errorf("checkFurtherLabels = %v, and prints %q; want %q and %q", err, &warning, wantErr, wantWarning)
+		}
+	}
+	f(1, nil, "<nil>", `^$`)
+	f(2, nil, "write 'pay{*}' to include them", `^$`)
+	f(2, errors.New("too slow"), "<nil>", `warning: cannot check .* 'pay\{\*\}': too slow`)
 }
