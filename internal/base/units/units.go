@@ -129,7 +129,7 @@ func (u Unit) Duration() time.Duration {
 }
 
 // Differ reports whether two of the units are known to differ, because both are in the table. Bits and cycles are
-// counted, so they may be what the unit 1 stands for.
+// counted, so a sender may give them the unit 1.
 func Differ(list ...Unit) bool {
 	hasCount := slices.Contains(list, byCode["1"])
 	known := slices.DeleteFunc(slices.Clone(list), func(u Unit) bool {

@@ -150,10 +150,7 @@ func (s *scan) fetch() error {
 			return errNodesCollide
 		}
 		series.numbers, last = numbers, numbers
-		keepsApart := func(label string) bool {
-			return !slices.Contains(s.mergedUnitLabels, label) && series.labels.Has(label)
-		}
-		if len(s.mergedUnitLabels) > 0 && !slices.Equal(units, numbers.Units) && !slices.ContainsFunc(unitLabels, keepsApart) {
+		if !slices.Equal(units, numbers.Units) && s.mergesUnitOf(series.labels) {
 			units = lists.SortedSet(append(units, numbers.Units...))
 		}
 		points := len(numbers.Windows) * len(s.requested) / max(len(s.requested), len(numbers.Spans)) // without inner windows
@@ -180,12 +177,8 @@ func (s *scan) fetch() error {
 		return err
 	}
 	s.completeness = a.Completeness
-	units = lists.SortedSet(append(units, a.Units...))
-	if s.readsValues() {
-		if err := plot.CheckUnits(r.name, units); err != nil {
-			return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
-		}
-		s.Warnings = lists.AppendMissing(s.Warnings, plot.UnitWarnings(r.name, units)...)
+	if err := s.checkUnits(lists.SortedSet(append(units, a.Units...))); err != nil {
+		return err
 	}
 	s.setWindows(a.Windows, last.Spans)
 	isFull := len(q.Query.GroupBy) == 0 && !q.Query.ByNode && len(last.Windows) == len(last.Spans) &&
@@ -207,10 +200,24 @@ func (s *scan) fetch() error {
 	return nil
 }
 
-// readsValues reports whether a reader needs more than the number of values, which has no unit.
-func (s *scan) readsValues() bool {
+// mergesUnitOf reports whether the engine merges a series with others that may have another unit.
+func (s *scan) mergesUnitOf(series labels.Labels) bool {
+	keepsApart := func(label string) bool { return !slices.Contains(s.mergedUnitLabels, label) && series.Has(label) }
+	return len(s.mergedUnitLabels) > 0 && !slices.ContainsFunc(unitLabels, keepsApart)
+}
+
+// checkUnits rejects merged units that are known to differ, and warns of others. The number of values has no unit.
+func (s *scan) checkUnits(units []string) error {
 	q := &s.query
-	return s.extremes || len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges) > 0
+	if !s.extremes && len(q.Quantiles)+len(q.Counts)+len(q.Stats)+len(q.Edges) == 0 {
+		return nil
+	}
+
+	if err := plot.CheckUnits(s.first.name, units); err != nil {
+		return &Error{Message: textmatch.WithoutField(err.Error(), "metric"), Execution: true}
+	}
+	s.Warnings = lists.AppendMissing(s.Warnings, plot.UnitWarnings(s.first.name, units)...)
+	return nil
 }
 
 // setWindows maps the requested windows to the spans of the results. Both arguments may be empty.
