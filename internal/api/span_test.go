@@ -51,6 +51,21 @@ func TestReadSpan_AcceptsLengthsAndDays(t *testing.T) {
 	f("PT1H/PT2H", "", "is not a time")
 }
 
+func TestParseExcept_RejectsANumberThatIsNoRecentUnixTime(t *testing.T) {
+	for text, want := range map[string]string{
+		"1800/now-10m":              "write an age with its unit",
+		"PT10M / 1800":              "write an age with its unit",
+		"20260408/P1D":              "for a date, write 2026-04-08",
+		"202604081400/202604081600": "for a date and time, write 2026-04-08T14:00:00",
+		"0/now-10m":                 "<nil>",
+		"1774738800/P1D":            "<nil>",
+	} {
+		if _, err := parseExcept([]string{text}, spanTestNow, time.UTC); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("parseExcept(%q) = %v, want %s", text, err, want)
+		}
+	}
+}
+
 func TestCalendarWarnings_NameTheProbableMeaning(t *testing.T) {
 	f := func(r *dmtv1.QueryRequest, want string) {
 		t.Helper()
