@@ -25,7 +25,8 @@ func (l *loader) fetchKnownNodes(ctx context.Context, r datafile.Row) error {
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
 	defer cancel()
 	l.missingClusters = nil
-	nodes, err := l.client.Nodes(ctx, cmp.Or(r.Metric, l.metric), window.Linearizable)
+	metric := window.Metric(cmp.Or(r.Metric, l.metric))
+	nodes, err := l.client.Nodes(ctx, string(metric.Only()), window.Linearizable)
 	// A token for loading may lack read permission.
 	if err != nil && !errors.Is(err, client.ErrUnknownMetric) && !errors.Is(err, client.ErrNoData) && !cli.IsDenied(err) {
 		return fmt.Errorf("list the nodes of the metric: %w", err)
