@@ -141,7 +141,7 @@ func (e *sketchExporter) run(p *planner) error {
 		return err
 	}
 	grid, span := plan.grid, plan.span
-	if q := &p.query; q.Align == window.Strict && !q.Span.Aligned(p.cluster.Tiers.Base()) {
+	if q := &p.query; q.Align == window.Strict && (!q.Span.Aligned(p.cluster.Tiers.Base()) || plan.moveEnds() != q.Span) {
 		return alignmentError(grid, q.Span, span, q.Zone)
 	}
 
