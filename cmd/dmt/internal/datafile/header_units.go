@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 var bracketedTextPattern = lazy.Regexp(`[(\[（［]([^()\[\]（）［］]*)[)\]）］]`)
@@ -211,6 +212,7 @@ func (f *fileFormat) checkUnitsInLabel(rows []sampleRow, labels []labelColumn) {
 	}
 
 	var needsConversion string
+	var stated []units.Unit
 	for _, r := range rows {
 		cell := normaliseCell(r.cells[i])
 		if !isUnit(cell) && !isMissingValue(cell) {
@@ -219,13 +221,18 @@ func (f *fileFormat) checkUnitsInLabel(rows []sampleRow, labels []labelColumn) {
 		if conversion, _ := findConversion(cell, f.numberParser.targetUnit); conversion != (unitConversion{}) {
 			needsConversion = cell
 		}
+		stated = append(stated, units.OfWord(cell))
 	}
 
 	// A label with another name, as in team=unit, says that the cells only look like units.
 	isCalledUnit := slices.ContainsFunc(labels, func(l labelColumn) bool {
 		return l.columnIndex == i && strings.Contains(strings.ToLower(l.labelName), "unit")
 	})
+	isChecked := slices.ContainsFunc(labels, func(l labelColumn) bool { return l.labelName == window.PrometheusUnitLabel || l.labelName == window.UnitLabel })
 	switch {
+	case needsConversion == "" && isCalledUnit && !isChecked && units.Differ(stated...):
+		f.warnf("%s is an ordinary label, so a query may merge its units: to have them checked, use --label-column %s",
+			f.describeColumn(i), shell.Quote(window.PrometheusUnitLabel+"="+columnNameOrNumber(f.columnNames, i)))
 	case needsConversion == "":
 	case isCalledUnit && !f.hasUnit:
 		f.doubtf("%s is a label, so its %.40q would not be converted to %s: leave out that --label-column to convert the values, "+
