@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -21,70 +22,86 @@ const (
 
 // removalSelector is the selector of a delete, quarantine or release.
 type removalSelector struct {
-	kind         removalKind
-	written      window.Selector
-	isOwn        bool // written is the text of the quarantine that a release ends, and so needs no check
-	needsRelease bool // the entry of a delete does not end the quarantines of its metric
+	kind    removalKind
+	written window.Selector
+
+	isOwn   bool   // written is the text of the quarantine that a release ends, and so needs no check
+	further string // a quarantine of a further label, which the entry would change
 }
 
-// resolve sets d.Metric to the reading that the log entry needs. It rejects a bare selector whose readings differ for
-// an active quarantine.
-func (s *removalSelector) resolve(ctx context.Context, db *storage.DB, d *storage.Deletion) error {
+// resolveSelector sets d.Metric, which has the stored form with *, to the reading that the log entry needs. The check
+// ensures that both readings of a bare selector take the same values, so the choice matters for later label sets, and
+// for quarantines.
+func (n *Node) resolveSelector(ctx context.Context, s *removalSelector, d *storage.Deletion) error {
 	if !match.IsBare(s.written) || s.kind == hideValues {
 		return nil
 	}
 
-	rules, _ := db.Rulings()
-	rules = slices.DeleteFunc(rules, func(r storage.Ruling) bool {
-		return r.Release || window.Metric(r.Metric).Name() != s.written.Name() || !r.MayOverlap(&storage.Quarantine{Deletion: *d})
-	})
-	d.Metric, s.isOwn = s.chooseReading(rules)
-	if len(rules) == 0 || s.isOwn || s.kind == removeValues && !d.Whole() {
+	// The first attempt has ended the quarantines that decided its reading.
+	if s.kind == removeValues && n.commandCache.isRetryOfAppliedCommand(ctx, deleteCacheKey(d)) {
 		return nil
 	}
 
-	found, err := db.MatchLabelSets(ctx, s.written)
-	if err != nil {
-		return err
-	}
+	rules, _ := n.db.Rulings()
+	rules = slices.DeleteFunc(rules, func(r storage.Ruling) bool {
+		return r.Release || window.Metric(r.Metric).Name() != s.written.Name() || !r.MayOverlap(&storage.Quarantine{Deletion: *d})
+	})
 
-	var other string // a quarantine that a release with * would change beyond the metrics of the command
+	var found window.LabelSetMatch
+	if len(rules) > 0 {
+		var err error
+		if found, err = n.db.MatchLabelSets(ctx, s.written); err != nil {
+			return err
+		}
+	}
+	return s.chooseReading(d, rules, found.Labels)
+}
+
+// chooseReading does the work of resolveSelector, given the quarantines that d overlaps and the labels of its name.
+func (s *removalSelector) chooseReading(d *storage.Deletion, rules []storage.Ruling, labels []string) error {
+	var further string
+	var hasInner, hasAllNodes bool
+	var nodes []string // of the quarantines without a further label
 	for _, r := range rules {
 		quarantined, err := match.ParseStored(r.Metric)
 		if err != nil {
 			return err
 		}
 
-		_, isSingle := quarantined.Metric()
-		switch scope := compareScopes(s.written, quarantined, found.Labels); {
-		case scope == furtherScope, scope == widerScope && s.kind == removeValues:
-			other = match.FromStored(r.Metric)
-		case scope == innerScope && s.kind == removeValues && !isSingle:
-			s.needsRelease = true
+		switch scope := compareScopes(s.written, quarantined, labels); scope {
+		case furtherScope:
+			further = match.FromStored(r.Metric)
+		case widerScope, innerScope:
+			_, isSingle := quarantined.Metric()
+			hasInner = hasInner || scope == innerScope && !isSingle
+			hasAllNodes = hasAllNodes || len(r.Nodes) == 0
+			nodes = lists.AppendMissing(nodes, r.Nodes...)
 		}
 	}
 
-	if other == "" || s.kind == removeValues && !s.needsRelease {
-		return nil
+	isQuarantined := func(stored string) bool {
+		return slices.ContainsFunc(rules, func(r storage.Ruling) bool { return r.Metric == stored })
 	}
-	return match.FurtherLabelsError(s.written, fmt.Sprintf("overlaps the quarantine of %s, which covers", other))
-}
+	single := s.written.String() // the text of a metric is the stored form of that one label set
 
-// chooseReading returns the stored form for the bare selector of a delete or release, given the quarantines that it
-// overlaps. The check ensures that both readings take the same values, so the choice matters only for later label sets.
-func (s *removalSelector) chooseReading(quarantines []storage.Ruling) (stored string, isOwn bool) {
-	// The text of a metric is the stored form of that one label set.
-	open, single := match.Stored(s.written), s.written.String()
-	if s.kind == removeValues { // a label set that arrives after the check must not be lost
-		return single, false
-	}
+	switch {
+	case s.kind == removeValues && !(d.Whole() && hasInner): // a label set that arrives after the check must not be lost
+		d.Metric = single
 
-	for _, stored := range []string{open, single} {
-		if slices.ContainsFunc(quarantines, func(r storage.Ruling) bool { return r.Metric == stored }) {
-			return stored, true
+	case s.kind == releaseValues && isQuarantined(d.Metric):
+		s.isOwn = true
+		if further != "" && len(d.Nodes) == 0 && !hasAllNodes {
+			d.Nodes = nodes
 		}
+
+	case s.kind == releaseValues && isQuarantined(single):
+		s.isOwn = true
+		d.Metric = single
+
+	default:
+		s.further = further
 	}
-	return open, false
+	return nil
 }
 
 // quarantineScope is the relation of a quarantine's selector to a bare one.
@@ -111,8 +128,8 @@ func compareScopes(bare, quarantined window.Selector, stored []string) quarantin
 		return !slices.ContainsFunc(conditions, func(c window.Condition) bool { return c.Compare(o) == 0 })
 	}
 
-	switch {
-	case slices.ContainsFunc(conditions, contradicts):
+	switch single, isSingle := quarantined.Metric(); {
+	case slices.ContainsFunc(conditions, contradicts), isSingle && !bare.Match(single) && slices.ContainsFunc(conditions, isFurther):
 		return disjointScope
 	case slices.ContainsFunc(conditions, isFurther):
 		return furtherScope
@@ -122,8 +139,11 @@ func compareScopes(bare, quarantined window.Selector, stored []string) quarantin
 	return innerScope
 }
 
-// check rejects a bare selector that matches further labels, and an exception that spares nothing.
+// check rejects a bare selector whose readings differ, and an exception that spares nothing.
 func (s *removalSelector) check(ctx context.Context, db *storage.DB, d *storage.Deletion) error {
+	if s.further != "" {
+		return match.FurtherLabelsError(s.written, fmt.Sprintf("would change the quarantine of %s, which covers", s.further))
+	}
 	if !s.isOwn {
 		count := func(sel window.Selector) (window.LabelSetMatch, error) { return db.MatchLabelSets(ctx, sel) }
 		if err := match.CheckRemoval(s.written, s.kind == releaseValues, count); err != nil {

@@ -197,8 +197,8 @@ func TestDelete_OfAWholeMetricChangesNoOtherQuarantine(t *testing.T) {
 		{quarantines: []string{`pay{route="/a",version="2"}`}},
 		{quarantines: []string{`pay{*}`}, isHidden: true},
 		{quarantines: []string{`pay{route="/a",only}`, `pay{*}`}, isHidden: true},
-		{quarantines: []string{own, `pay{*}`}, isRejected: true, isHidden: true},
-		{quarantines: []string{own, `pay{route=~"/.*"}`}, isRejected: true, isHidden: true},
+		{quarantines: []string{own, `pay{*}`}, isHidden: true},
+		{quarantines: []string{own, `pay{route=~"/.*"}`}, isHidden: true},
 		{quarantines: []string{own, `pay{route="/a",version="2"}`}, isRejected: true},
 	} {
 		t.Run(strings.Join(tt.quarantines, " "), func(t *testing.T) {
@@ -229,18 +229,16 @@ func TestDelete_OfAWholeMetricChangesNoOtherQuarantine(t *testing.T) {
 	}
 }
 
-// A delete with "only" leaves the state of a leader that has failed between its delete and its release.
-func TestDelete_RetryEndsTheQuarantineWithItsText(t *testing.T) {
+func TestRelease_ByItsOwnTextLeavesTheQuarantineOfAnotherNode(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		m := guardedMember{t, dial(t, startWithMonths(t).Addr(0)).post}
-		m.add("pay", "bad", "1m")
-		m.expect("Quarantine", `"metric":"pay","nodes":["bad"]`, `"values":"1"`)
-		m.expect("Delete", `"metric":"pay{only}","whole_metric":true`, `"aside":"1"`)
-		m.add("pay", "bad", "1m")
+		m.add("pay", "web-1", "1m")
+		m.expect("Quarantine", `"metric":"pay","nodes":["web-1"]`, `"values":"1"`)
+		m.add(`pay{version="2"}`, "web-2", "1m")
+		m.expect("Quarantine", `"metric":"pay{version=\"2\"}","nodes":["web-2"]`, `"values":"1"`)
 
-		m.expect("Delete", `"metric":"pay","whole_metric":true`, `"aside":"1"`)
-		m.add("pay", "bad", "1m")
+		m.expect("Quarantine", `"metric":"pay","release":true`, `"values":"1"`)
 		m.expect("Query", `"metric":"pay"`, `"count":"1"`)
 	})
 }
