@@ -228,7 +228,9 @@ func (f *fileFormat) checkUnitsInLabel(rows []sampleRow, labels []labelColumn) {
 	isCalledUnit := slices.ContainsFunc(labels, func(l labelColumn) bool {
 		return l.columnIndex == i && strings.Contains(strings.ToLower(l.labelName), "unit")
 	})
-	isChecked := slices.ContainsFunc(labels, func(l labelColumn) bool { return l.labelName == window.PrometheusUnitLabel || l.labelName == window.UnitLabel })
+	isChecked := slices.ContainsFunc(labels, func(l labelColumn) bool {
+		return l.labelName == window.PrometheusUnitLabel || l.labelName == window.UnitLabel
+	})
 	switch {
 	case needsConversion == "" && isCalledUnit && !isChecked && units.Differ(stated...):
 		f.warnf("%s is an ordinary label, so a query may merge its units: to have them checked, use --label-column %s",
