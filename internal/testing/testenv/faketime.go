@@ -11,8 +11,9 @@ import (
 )
 
 // hangTimeout is the real time after which a test in fake time is considered hung. The longest such
-// test takes seconds, even under the race detector.
-const hangTimeout = 3 * time.Minute
+// test takes 90 s under the race detector, and several times that on a busy machine. A larger value
+// would let the default timeout of go test come first, which prints no cause.
+const hangTimeout = 8 * time.Minute
 
 // InFakeTime runs a test under synctest.Test, and panics with the goroutines' stacks if the test
 // hangs. It uses a real-time timer, because the fake clock stops while a goroutine spins or waits
