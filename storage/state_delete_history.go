@@ -143,3 +143,21 @@ func (s *state) listExclusions(name string) (list []Quarantine) {
 	}
 	return list
 }
+
+// recordDelete adds a command to the history, if it is a delete. It leaves out the future. The time before the
+// deleted metrics began gets an entry of its own, and only if the delete has no start.
+func (sm *stateMachine) recordDelete(c *removalCommand, storedFrom int64) {
+	d := c.Deletion
+	d.Span.From = max(d.Span.From, storedFrom)
+	d.Span.To = min(d.Span.To, sm.cluster.Tiers.Base().Bucket(c.clockMs/1000).End())
+	if c.kind != removalDelete || sm.cluster.Format < ClusterFormat7 || d.Span.Empty() {
+		return
+	}
+
+	history := sm.appliedState.pastDeletes.withDelete(d)
+	if c.Deletion.Span.From == window.MinTime {
+		d.Span = window.Span{From: window.MinTime, To: d.Span.From}
+		history = history.withEarlierTime(d)
+	}
+	sm.appliedState.pastDeletes = history
+}

@@ -43,8 +43,9 @@ const (
 	ClusterFormat9 ClusterFormat = 9
 
 	ClusterFormat10 ClusterFormat = 10
+	ClusterFormat11 ClusterFormat = 11
 
-	latestClusterFormat = ClusterFormat10
+	latestClusterFormat = ClusterFormat11
 )
 
 // LatestClusterFormat returns the highest format that this build supports.
