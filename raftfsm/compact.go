@@ -60,7 +60,7 @@ func (n *Node) CompactionCopyBytes() int64 { return datadir.CompactionCopyBytes(
 
 // PreparePurge runs EraseUnusedNames, and then commits an entry without data, with which a purged log can begin.
 // It returns the same errors.
-func (n *Node) PreparePurge(ctx context.Context) (Erasure, error) {
+func (n *Node) PreparePurge(ctx context.Context, listWaiting storage.ListWaiting) (Erasure, error) {
 	if err := n.WaitLeading(ctx); err != nil {
 		return Erasure{}, err
 	}
@@ -70,7 +70,7 @@ func (n *Node) PreparePurge(ctx context.Context) (Erasure, error) {
 		return Erasure{}, noLeaderUnlessClosed(err)
 	}
 
-	erasure, err := n.EraseUnusedNames(ctx)
+	erasure, err := n.EraseUnusedNames(ctx, listWaiting)
 	if err != nil {
 		return Erasure{}, err
 	}

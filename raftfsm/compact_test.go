@@ -34,7 +34,7 @@ func deleteSecretNode(c *testCluster) {
 
 func purge(c *testCluster, m *testMember) Purge {
 	c.t.Helper()
-	erasure, err := c.leader().running().PreparePurge(c.t.Context())
+	erasure, err := c.leader().running().PreparePurge(c.t.Context(), nil)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func TestPreparePurge_WaitsForTheDeletesOfFollowers(t *testing.T) {
 		backlog := func() uint64 { return uint64(max(0, time.Until(doneAt)+time.Second) / time.Second) }
 		c := startInmemCluster(t, 3, func(o *Options) { o.Peers = backlogPeers{o.Peers, backlog} })
 
-		if _, err := c.leader().running().PreparePurge(t.Context()); err != nil || backlog() > 0 {
+		if _, err := c.leader().running().PreparePurge(t.Context(), nil); err != nil || backlog() > 0 {
 			t.Errorf("PreparePurge = %v with a backlog of %d, want it to wait for the end", err, backlog())
 		}
 	})
@@ -196,7 +196,7 @@ func TestPreparePurge_WaitsForTheDeletesOfFollowers(t *testing.T) {
 func TestPurge_CopiesTheStateAfterTheSweep(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
 		n := c.leader().running()
-		erasure, err := n.PreparePurge(t.Context())
+		erasure, err := n.PreparePurge(t.Context(), nil)
 		if applied := appliedIndex(n.db); err != nil || applied <= erasure.Index {
 			t.Fatalf("PreparePurge = %+v, %v at entry %d, want a later entry than its index", erasure, err, applied)
 		}
@@ -254,7 +254,7 @@ func TestPurge_RefusesAtOnceOnAFullDisk(t *testing.T) {
 	inBubble(t, 3, disks.tune, func(t *testing.T, c *testCluster) {
 		full := c.followers()[0]
 		disks.set(testMinFree-1, full)
-		erasure, err := c.leader().running().PreparePurge(t.Context())
+		erasure, err := c.leader().running().PreparePurge(t.Context(), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

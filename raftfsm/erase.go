@@ -25,8 +25,8 @@ type Erasure struct {
 
 // EraseUnusedNames erases, on all members, the names of the label sets and nodes whose values have all been deleted.
 // Their bytes stay in free pages and in the log until each member is compacted. It returns the same errors as
-// SetRetention, and can be repeated after any of them.
-func (n *Node) EraseUnusedNames(ctx context.Context) (Erasure, error) {
+// SetRetention, and can be repeated after any of them. listWaiting may be nil.
+func (n *Node) EraseUnusedNames(ctx context.Context, listWaiting storage.ListWaiting) (Erasure, error) {
 	term, err := n.LeadingTerm(ctx)
 	if err != nil {
 		return Erasure{}, err
@@ -38,7 +38,7 @@ func (n *Node) EraseUnusedNames(ctx context.Context) (Erasure, error) {
 	}
 
 	var lastTook time.Duration
-	erased, err := n.db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (storage.Status, error) {
+	erased, err := n.db.EraseUnusedNames(ctx, listWaiting, func(choose func() erasure.Names) (storage.Status, error) {
 		// No write is applied during an entry, so the writes get as much time between two.
 		if err := n.pause(ctx, lastTook, nil); err != nil {
 			return 0, noLeaderUnlessClosed(err)

@@ -24,12 +24,12 @@ func TestEraseUnusedNames_ReachesEveryMember(t *testing.T) {
 		c.deleteNodeA()
 		absent := c.followers()[0]
 		absent.kill()
-		if _, err := c.followers()[0].running().EraseUnusedNames(t.Context()); !errors.As(err, new(NotLeaderError)) {
+		if _, err := c.followers()[0].running().EraseUnusedNames(t.Context(), nil); !errors.As(err, new(NotLeaderError)) {
 			t.Errorf("EraseUnusedNames at a follower: %v, want a NotLeaderError", err)
 		}
 
 		leader := c.leader().running()
-		got, err := leader.EraseUnusedNames(t.Context())
+		got, err := leader.EraseUnusedNames(t.Context(), nil)
 		if want := (Erasure{Index: appliedIndex(leader.db), Nodes: 1}); err != nil || got != want {
 			t.Errorf("EraseUnusedNames = %+v, %v; want %+v", got, err, want)
 		}

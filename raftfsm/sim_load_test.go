@@ -244,7 +244,7 @@ func (s *sim) erase(rnd *rand.Rand, stop <-chan struct{}) {
 		}
 
 		ctx, cancel := context.WithTimeout(context.Background(), s.scale(time.Second))
-		erased, err := n.EraseUnusedNames(ctx)
+		erased, err := n.EraseUnusedNames(ctx, nil)
 		cancel()
 		if err != nil && !simWriteMayFail(err) {
 			s.fail("erase names at %s: %w", n.ID(), err)

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,13 +22,23 @@ type ErasedNames struct {
 // the entry's names when this DB has applied all entries that will precede it.
 type CommitErase func(choose func() erasure.Names) (Status, error)
 
+// WaitingSeries is a series whose names are stored outside the catalogue: in the pending list, or with the held
+// values of a checkpoint.
+type WaitingSeries struct {
+	Metric, Node  string
+	HasCheckpoint bool
+}
+
+// ListWaiting takes the finished scrapes out of the pending list, and returns all WaitingSeries. It may repeat some.
+type ListWaiting func(context.Context) ([]WaitingSeries, error)
+
 // ErrSweepInterrupted means that EraseUnusedNames cannot tell which names were written since its scan. It can be repeated.
 var ErrSweepInterrupted = errors.New("storage: the state file was replaced while names were being erased")
 
 // EraseUnusedNames finds the label sets and nodes whose values have all been deleted, and passes them to commit. It
-// omits those that an entry writes meanwhile. The leader calls it. It waits for unfinished deletes, and reads the
-// records of all metrics. After an error, a later call erases the remaining names.
-func (db *DB) EraseUnusedNames(ctx context.Context, commit CommitErase) (ErasedNames, error) {
+// omits those that are waiting, or that an entry writes meanwhile. The leader calls it. It waits for unfinished deletes,
+// and reads the records of all metrics. After an error, a later call erases the remaining names. listWaiting may be nil.
+func (db *DB) EraseUnusedNames(ctx context.Context, listWaiting ListWaiting, commit CommitErase) (ErasedNames, error) {
 	select {
 	case db.sweepLock <- struct{}{}:
 		defer func() { <-db.sweepLock }()
@@ -42,6 +53,10 @@ func (db *DB) EraseUnusedNames(ctx context.Context, commit CommitErase) (ErasedN
 	unused, err := db.scanForUnusedNames(ctx)
 	if err != nil {
 		return ErasedNames{}, fmt.Errorf("find the unused names: %w", err)
+	}
+
+	if _, err := db.keepWaitingNames(ctx, listWaiting, unused); err != nil {
+		return ErasedNames{}, err
 	}
 
 	result := ErasedNames{Kept: unused.kept}
@@ -61,7 +76,56 @@ func (db *DB) EraseUnusedNames(ctx context.Context, commit CommitErase) (ErasedN
 		result.Nodes += len(erased.Nodes)
 		result.Kept.Written += countLabelSets(candidates.Metrics) - labelSets + len(candidates.Nodes) - len(erased.Nodes)
 	}
-	return result, nil
+
+	// Samples without values, such as stale markers, may have brought erased names back into the pending list.
+	returned, err := db.keepWaitingNames(ctx, listWaiting, unused)
+	result.Kept.Written += returned
+	return result, err
+}
+
+// keepWaitingNames moves the names of the waiting series from the unused to the kept ones. It returns how many of their
+// names are erased already, which a checkpoint tells from new ones.
+func (db *DB) keepWaitingNames(ctx context.Context, listWaiting ListWaiting, unused *unusedNames) (int, error) {
+	if listWaiting == nil {
+		return 0, nil
+	}
+	waiting, err := listWaiting(ctx)
+	if err != nil {
+		return 0, fmt.Errorf("list the waiting samples: %w", err)
+	}
+
+	keep := func(names *rows.NodeSet, number uint32) {
+		if names.Has(number) {
+			names.Remove(number)
+			unused.kept.Written++
+		}
+	}
+	erasedMetrics, erasedNodes := make(map[string]bool), make(map[string]bool)
+	err = db.readCatalogue(ctx, func(v *view) error {
+		for _, s := range waiting {
+			m, metricErr := v.findMetric(s.Metric)
+			if m == nil && metricErr == nil {
+				m, metricErr = v.findMetric(rows.ShadowMark + s.Metric)
+			}
+			nodes, err := v.lookUpNodes(s.Node)
+			if err = cmp.Or(metricErr, err); err != nil {
+				return err
+			}
+
+			if m != nil {
+				keep(&unused.metrics, m.number)
+			} else if s.HasCheckpoint {
+				erasedMetrics[s.Metric] = true
+			}
+			if len(nodes) > 0 {
+				keep(&unused.nodes, nodes[0])
+			} else if s.HasCheckpoint {
+				erasedNodes[s.Node] = true
+			}
+		}
+		return nil
+	})
+	return len(erasedMetrics) + len(erasedNodes), err
 }
 
 func (db *DB) setTouched(t *touchedNames) {

@@ -105,7 +105,7 @@ func (db *erasureDB) archiveAll() {
 // sweep calls afterScan, if it is not nil, before the first entry.
 func (db *erasureDB) sweep(afterScan func()) ErasedNames {
 	db.t.Helper()
-	result, err := db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (Status, error) {
+	result, err := db.EraseUnusedNames(ctx, nil, func(choose func() erasure.Names) (Status, error) {
 		if afterScan != nil {
 			afterScan()
 			afterScan = nil

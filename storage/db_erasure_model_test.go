@@ -32,7 +32,7 @@ func (m *tierMachine) erase() {
 	isQuiet := rapid.Bool().Draw(m.t, "quiet sweep")
 	events := []func(){m.ingest, m.report, m.tick, m.flushAlone, m.archiveAlone, func() { m.remove(false) }, func() { m.quarantine(false) }}
 	m.db.maxErasedNames = rapid.SampledFrom([]int{erasure.MaxNames, 3}).Draw(m.t, "names per entry")
-	_, err := m.db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (Status, error) {
+	_, err := m.db.EraseUnusedNames(ctx, nil, func(choose func() erasure.Names) (Status, error) {
 		for i := 0; !isQuiet && i < 2; i++ {
 			rapid.SampledFrom(events).Draw(m.t, "event")()
 		}

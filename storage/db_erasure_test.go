@@ -257,7 +257,7 @@ func TestErasure_RefusesADamagedFile(t *testing.T) {
 	db.health = health
 	db.health.setFile(db.file)
 	db.health.recordDamage(db.file, newDamagedError(rows.TableSeries, "all", rows.ErrMissing), false)
-	if _, err := db.EraseUnusedNames(ctx, nil); !isDamage(err) {
+	if _, err := db.EraseUnusedNames(ctx, nil, nil); !isDamage(err) {
 		t.Errorf("EraseUnusedNames: %v, want the damage", err)
 	}
 }
@@ -266,7 +266,7 @@ func TestErasure_StopsIfTheFileIsReplaced(t *testing.T) {
 	db := newErasureDB(t)
 	db.write("lat n")
 	db.delete("lat")
-	_, err := db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (Status, error) {
+	_, err := db.EraseUnusedNames(ctx, nil, func(choose func() erasure.Names) (Status, error) {
 		if err := db.Replace(streamTo(t, db.DB)); err != nil {
 			t.Fatal(err)
 		}
@@ -300,7 +300,7 @@ func TestErasure_IgnoresAnEntryThatMayBeStale(t *testing.T) {
 	wantKept(&Entry{Kind: KindErase, WriterTerm: 1, Erased: names}, Moved)
 	db.continueRemovals()
 	statuses := []Status{Moved, Applied}
-	got, err := db.EraseUnusedNames(ctx, func(choose func() erasure.Names) (status Status, _ error) {
+	got, err := db.EraseUnusedNames(ctx, nil, func(choose func() erasure.Names) (status Status, _ error) {
 		choose()
 		status, statuses = statuses[0], statuses[1:]
 		return status, nil

@@ -116,7 +116,7 @@ func (s *Server) findOrStartErasure(requestID uint64) (*erasureRun, error) {
 	t.latestErasure = run
 	t.running.Go(func() {
 		defer close(run.done)
-		run.result, run.err = s.raftNode.PreparePurge(s.shutdownCtx)
+		run.result, run.err = s.raftNode.PreparePurge(s.shutdownCtx, s.receiver.ListWaiting)
 	})
 	return run, nil
 }

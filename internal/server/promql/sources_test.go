@@ -337,7 +337,7 @@ func TestSources_ErasedNamesAreNoGap(t *testing.T) {
 			}
 			s.want(totalRate, instant(600), "{} 2")
 			s.apply(&storage.Entry{Kind: storage.KindDelete, Deletion: &d})
-			erased, err := s.db.EraseUnusedNames(context.Background(), func(choose func() erasure.Names) (storage.Status, error) {
+			erased, err := s.db.EraseUnusedNames(context.Background(), nil, func(choose func() erasure.Names) (storage.Status, error) {
 				s.apply(&storage.Entry{Kind: storage.KindErase, WriterTerm: 1, Erased: choose()})
 				return storage.Applied, nil
 			})

@@ -89,11 +89,8 @@ func (rc *Receiver) leadingSession(ctx context.Context) (*assemblySession, error
 	return s, nil
 }
 
-func (rc *Receiver) restoreSession(ctx context.Context, s *assemblySession) error {
-	records := rc.Node.Store().PendingRecords()
-	s.isListEmpty = len(records) == 0
-
-	var list pending.List
+func (rc *Receiver) decodeList(records []storage.PendingRecord) *pending.List {
+	list := new(pending.List)
 	for _, r := range records {
 		// No later attempt could read the record, and failing would block all classic histograms for good.
 		if err := list.Apply(r.Data); err != nil {
@@ -101,7 +98,14 @@ func (rc *Receiver) restoreSession(ctx context.Context, s *assemblySession) erro
 			break
 		}
 	}
+	return list
+}
 
+func (rc *Receiver) restoreSession(ctx context.Context, s *assemblySession) error {
+	records := rc.Node.Store().PendingRecords()
+	s.isListEmpty = len(records) == 0
+
+	list := rc.decodeList(records)
 	for _, h := range list.Histograms() {
 		for _, sc := range h.Scrapes {
 			if _, isScraped := sc.Total(); isScraped {
@@ -109,7 +113,7 @@ func (rc *Receiver) restoreSession(ctx context.Context, s *assemblySession) erro
 			}
 		}
 	}
-	return s.Restore(&list, streamStore{ctx, rc.Node.Store()}, time.Now())
+	return s.Restore(list, streamStore{ctx, rc.Node.Store()}, time.Now())
 }
 
 // endSession frees the session of a member that no longer leads.

@@ -34,6 +34,7 @@ type restartingServer struct {
 
 	// These settings apply from the next start.
 	hasFullDisk   bool
+	holdsUpgrade  bool
 	assemblyBytes int
 	decoding      remotewrite.Options
 }
@@ -58,6 +59,7 @@ func (s *restartingServer) restart() {
 
 	node, f := nodetest.Open(s.t, func(o *raftfsm.Options) {
 		o.Dir = s.dir
+		o.HoldUpgrade = s.holdsUpgrade
 		if s.hasFullDisk {
 			o.MinFreeDisk = 1 << 60
 		}

@@ -27,6 +27,9 @@ type sameName struct {
 	group           uint32
 }
 
+// All returns every histogram that the records name, even if its scrapes have finished. The caller must not modify it.
+func (l *List) All() []*Histogram { return l.histograms }
+
 // Histograms returns the histograms that have waiting scrapes.
 func (l *List) Histograms() []*Histogram {
 	return slices.DeleteFunc(slices.Clone(l.histograms), func(h *Histogram) bool { return len(h.Scrapes) == 0 })
