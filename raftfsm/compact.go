@@ -219,7 +219,7 @@ func (t *truncator) purgeLog(index uint64, p *Purge) (err error) {
 // may. The state does not record the delete of an unknown name, so it also reads the entries. An unreadable one may be
 // such a delete.
 func (t *truncator) mayHoldDeletedNames(index uint64) bool {
-	if len(t.db.Deletes()) > 0 {
+	if t.db.HasDeletes() {
 		return true
 	}
 

@@ -28,11 +28,13 @@ type erasureDB struct {
 	nowSecs int64
 }
 
-func newErasureDB(t testing.TB) *erasureDB {
+func newErasureDB(t testing.TB) *erasureDB { return newErasureDBOf(t, latestClusterFormat) }
+
+func newErasureDBOf(t testing.TB, format ClusterFormat) *erasureDB {
 	db := &erasureDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t, nowSecs: window.TenSeconds.Floor(epoch.Unix())}
 	db.totalsPolicy = eagerTotals
 	cluster := testCluster()
-	cluster.Format = ClusterFormat10
+	cluster.Format = format
 	db.apply(&Entry{Kind: KindInit, Cluster: cluster})
 	return db
 }
@@ -222,4 +224,13 @@ func (db *erasureDB) writeGrid(name, first string) {
 	if err := db.buildTotals(100); err != nil {
 		db.t.Fatal(err)
 	}
+}
+
+// deletesOf returns the result of EachDelete for all time.
+func deletesOf(t testing.TB, db *DB, name string) (list []Deletion) {
+	t.Helper()
+	if err := db.EachDelete(ctx, name, allTime, func(d Deletion) { list = append(list, d) }); err != nil {
+		t.Fatalf("EachDelete(%q): %v", name, err)
+	}
+	return list
 }

@@ -25,8 +25,8 @@ func TestErasure_KeepsTheEffectOfDeletes(t *testing.T) {
 			t.Errorf("the import of %s is blocked: %v, want %v", series, got, want)
 		}
 	}
-	if len(db.Exclusions("secret")) != 1 {
-		t.Errorf("Exclusions of the erased name = %v, want its delete", db.Exclusions("secret"))
+	if len(deletesOf(t, db.DB, "secret")) != 1 {
+		t.Errorf("EachDelete of the erased name = %v, want its delete", deletesOf(t, db.DB, "secret"))
 	}
 }
 
@@ -55,7 +55,7 @@ func TestErasure_KeepsTheEffectOfAPattern(t *testing.T) {
 		db.DB = reopen(t, db.DB)
 		if !db.isBlocked(`lat{user="/secret/7"}`, "secret-7") || !db.isBlocked(`lat{user="/secret/999"}`, "secret-999") ||
 			db.isBlocked(`lat{user="/public/7"}`, "public-7") {
-			t.Errorf("%s: the deletes are %v, want them to select only the secret series", name, db.Deletes())
+			t.Errorf("%s: the deletes are %v, want them to select only the secret series", name, deletesOf(t, db.DB, ""))
 		}
 	}
 }
@@ -72,7 +72,7 @@ func TestErasure_KeepsTheEffectOfAnException(t *testing.T) {
 
 		db.wantNoSecret()
 		if !db.isBlocked(`lat{path="/junk"}`, "web") || db.isBlocked(`lat{path="/api/a"}`, "web") {
-			t.Errorf("%s: the deletes are %v, want them to select only the erased series", pattern, db.Deletes())
+			t.Errorf("%s: the deletes are %v, want them to select only the erased series", pattern, deletesOf(t, db.DB, ""))
 		}
 	}
 }
@@ -94,7 +94,7 @@ func TestErasure_TakesNamesOutOfRepeatedPatterns(t *testing.T) {
 			db.wantNoSecret()
 		}
 		if !db.isBlocked(`lat{user="secret@example.org"}`, "secret-1") || db.isBlocked(`lat{user="other"}`, "web") {
-			t.Errorf("%s: the deletes are %v, want them to select only the deleted series", name, db.Deletes())
+			t.Errorf("%s: the deletes are %v, want them to select only the deleted series", name, deletesOf(t, db.DB, ""))
 		}
 
 		entries := len(db.log)

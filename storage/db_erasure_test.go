@@ -338,6 +338,7 @@ func TestErasure_TakesOnlyTheIdleSeriesThatWereDeleted(t *testing.T) {
 	for _, metric := range []string{`lat{user="secret1"}`, `lat{user="secret2"}`, `lat{user="secret3"}`, "idle"} {
 		db.report(metric, "web", false)
 	}
+	db.report(`lat{user="secret1"}`, "web", true)
 	db.delete(`lat{user="secret2"}`)
 	db.delete(`lat{user="secret3"}`)
 	db.deleteLastMinute("lat{*}")
@@ -347,10 +348,21 @@ func TestErasure_TakesOnlyTheIdleSeriesThatWereDeleted(t *testing.T) {
 	db.nowSecs += 600
 	db.report(`lat{user="secret3"}`, "web", true)
 	db.report(`lat{user="later"}`, "web", false)
-	db.wantSweep(ErasedNames{LabelSets: 3})
-	db.wantNoSecret()
+	db.wantSweep(ErasedNames{LabelSets: 2, Kept: KeptNames{LabelSetsWithValues: 2}})
 
 	db.report(`lat{user="secret2"}`, "web", false)
+	db.wantSweep(ErasedNames{Kept: KeptNames{LabelSetsWithValues: 1, Written: 1}})
+
+	db.delete(`lat{user="secret2"}`)
+	db.sweep(nil)
+	db.wantNoSecret()
+}
+
+func TestErasure_KeepsALabelSetThatIsReportedRightAfterItsDelete(t *testing.T) {
+	db := newErasureDB(t)
+	db.write(`lat{user="a"} web`)
+	db.delete("lat{*}")
+	db.report(`lat{user="a"}`, "web", false)
 	db.wantSweep(ErasedNames{Kept: KeptNames{Written: 1}})
 }
 

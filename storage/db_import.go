@@ -15,7 +15,7 @@ import (
 func (db *DB) SeamsOf(ctx context.Context, series []replay.SeriesID) (seams []replay.Seam, err error) {
 	err = db.withSeams(ctx, series, func(v *view, read []replay.Seam) error {
 		seams = read
-		return addDeletedSpans(seams, series, v.snapshotState.pastDeletes)
+		return v.addDeletedSpans(ctx, seams, series)
 	})
 	return seams, err
 }

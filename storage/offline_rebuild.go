@@ -38,6 +38,7 @@ const (
 	LossOfName          LossKind = "name"          // the metric or one of its nodes has a substitute name
 	LossOfLiveness      LossKind = "liveness"      // idle series may appear absent
 	LossOfGaps          LossKind = "gaps"          // rates may show a spike after a sender's outage
+	LossOfDeletes       LossKind = "deletes"       // deleted values may return from Prometheus
 	LossOfCheckpoints   LossKind = "checkpoints"   // the next point of each stream is only a baseline
 	LossOfPending       LossKind = "pending"       // samples of incomplete scrapes are missing
 	LossOfDeduplication LossKind = "deduplication" // some producers and idempotency keys of the span are forgotten
@@ -136,7 +137,7 @@ func (r *rebuilder) run(into *boltfile.File) error {
 	defer evaluate.PutAccumulator(r.acc)
 	for _, step := range []func() error{
 		r.copyCatalogue, r.copyRows, r.copyArchivedSeries, r.finishRemovals, r.reconcileAndRecount,
-		r.copyLivenessAndGaps, r.copyProducers, r.copyMarks, r.copyArchivedLayouts, r.copyPendingList, r.writeState,
+		r.copyHistoryTables, r.copyProducers, r.copyMarks, r.copyArchivedLayouts, r.copyPendingList, r.writeState,
 	} {
 		if err := cmp.Or(step(), r.commit()); err != nil {
 			return err
@@ -365,7 +366,7 @@ func (r *rebuilder) withCutoffs(earlier retentionCutoffs, fn func() error) error
 	return fn()
 }
 
-func (r *rebuilder) copyLivenessAndGaps() error {
+func (r *rebuilder) copyHistoryTables() error {
 	copyTable := func(table string, kind LossKind, want uint64) uint64 {
 		if want == 0 {
 			return 0
@@ -378,6 +379,7 @@ func (r *rebuilder) copyLivenessAndGaps() error {
 	}
 	r.newState.livenessRowCount = copyTable(rows.TableLiveness, LossOfLiveness, r.newState.livenessRowCount)
 	r.newState.gapRowCount = copyTable(rows.TableGaps, LossOfGaps, r.newState.gapRowCount)
+	r.newState.deleteRowCount = copyTable(rows.TableDeletes, LossOfDeletes, r.newState.deleteRowCount)
 	return nil
 }
 

@@ -216,7 +216,7 @@ func (v *verifier) checkRecords(tx *bbolt.Tx) error {
 	}
 	v.checkConsistency(func() error { return err })
 	if err == nil {
-		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + v.state.gapRowCount +
+		v.Records = uint64(v.state.nodeCount) + uint64(v.state.markCount) + v.state.livenessRowCount + v.state.gapRowCount + v.state.deleteRowCount +
 			uint64(v.state.numTotalSets) + uint64(v.state.numTotals) + uint64(v.state.pendingRowCount) +
 			uint64(v.storedProducers.RowCount()) + uint64(len(v.cluster.Tiers)) + metaRecordCount
 		v.checkTables()
@@ -657,6 +657,9 @@ func (l *loadedFile) knownTables() (isRequired map[string]bool) {
 	if l.state.gapRowCount > 0 {
 		required = append(required, rows.TableGaps)
 	}
+	if l.state.deleteRowCount > 0 {
+		required = append(required, rows.TableDeletes)
+	}
 	if l.state.livenessRowCount > 0 {
 		required = append(required, rows.TableLiveness)
 	}
@@ -692,6 +695,7 @@ func (v *verifier) checkTableNamesAndCounts() error {
 
 	want := map[string]uint32{rows.TableMetrics: v.state.metricCount - v.state.archive.metricCount, rows.TableNodes: v.state.nodeCount, rows.TableProducers: uint32(v.storedProducers.RowCount()) + 1}
 	want[rows.TableTotalSets], want[rows.TableTotals] = v.state.numTotalSets, v.state.numTotals
+	want[rows.TableDeletes] = uint32(v.state.deleteRowCount)
 
 	return v.tx.ForEach(func(name []byte, t *bbolt.Bucket) error {
 		n, counted := want[string(name)]

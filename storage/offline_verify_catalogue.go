@@ -34,7 +34,7 @@ func (v *verifier) readAndCheckCatalogue(tx *bbolt.Tx) (err error) {
 		return v.step()
 	})
 
-	for _, check := range []func(*bbolt.Tx) error{v.checkNodeIDs, v.readTotalRecords, v.checkLivenessAndGaps, v.checkProducersAndMarks} {
+	for _, check := range []func(*bbolt.Tx) error{v.checkNodeIDs, v.readTotalRecords, v.checkHistoryTables, v.checkProducersAndMarks} {
 		if err != nil {
 			return err
 		}
@@ -56,8 +56,11 @@ func (v *verifier) checkNodeIDs(tx *bbolt.Tx) error {
 	return nil
 }
 
-func (v *verifier) checkLivenessAndGaps(tx *bbolt.Tx) error {
+func (v *verifier) checkHistoryTables(tx *bbolt.Tx) error {
 	if err := scanLivenessTable(tx, &v.state, func(rows.LivenessKey, *livenessRowUpdater) error { return v.step() }); err != nil {
+		return err
+	}
+	if err := eachDeleteRow(tx, &v.state, nil, func(*deleteRecord) error { return v.step() }); err != nil {
 		return err
 	}
 	return scanGapTable(tx, &v.state, func(rows.Gap) error { return v.step() })

@@ -1,122 +1,139 @@
 package storage
 
 import (
+	"cmp"
 	"math"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// deleteIndex finds the recorded deletes that select a metric, without trying each. Its keys are their name, and then
-// the longest value that they require of a label, or "". Either may be a token.
-type deleteIndex map[string]map[string][]*deletesOfSelector
-
-// deletesOfSelector holds the recorded deletes that have one selector.
+// deletesOfSelector holds the past spans of the recorded deletes that have one selector.
 type deletesOfSelector struct {
-	// revealed has only the selector, with the hidden texts that have occurred so far. selector is its parsed form.
-	revealed       Deletion
-	selector       window.Selector
-	hasHashes      bool
 	namesLabels    bool
-	deletes        []recordedDelete
+	byNode         map[string][]window.Span
+	byPattern      []spanOfNodes
 	endForAllNodes int64 // the latest end of those without a list of nodes
 }
 
-type recordedDelete struct {
-	Deletion
+type spanOfNodes struct {
+	window.Span
 	nodes window.NodeMatcher
 }
 
-func newDeleteIndex(history deleteHistory) deleteIndex {
-	x := make(deleteIndex)
+func (d *deletesOfSelector) add(deletion *Deletion) {
+	nodes, _ := window.CompileNodes(deletion.Nodes) // Check has validated the patterns
+	ids, isExact := nodes.Exact()
+	for _, id := range ids {
+		d.byNode[id] = append(d.byNode[id], deletion.Span)
+	}
+	if !isExact {
+		d.byPattern = append(d.byPattern, spanOfNodes{deletion.Span, nodes})
+	}
+	if nodes.All() {
+		d.endForAllNodes = max(d.endForAllNodes, deletion.Span.To)
+	}
+}
+
+// isMeantFor reports whether the deletes were meant for a label set that they select and that began at a time. A delete
+// of a whole name was not meant for the label sets that began later.
+func (d *deletesOfSelector) isMeantFor(began int64) bool {
+	return d.namesLabels || began <= d.endForAllNodes+maxLiveGapSeconds
+}
+
+// readDeletes finds the deletes of each stored metric, and the node patterns of all deletes.
+func (s *nameScanner) readDeletes() error {
+	texts, err := s.readDeletedTexts()
+	if err != nil {
+		return err
+	}
+
+	filter, nodeFilter := DeleteFilter{Texts: texts}, DeleteFilter{Texts: texts}
+	err = s.eachDelete(s.ctx, "", func(r *deleteRecord) error {
+		r.Span = r.pastSpan(s.cluster.Tiers.Base())
+		if !r.mayBeWidened() && texts[r.nameHash()] != "" {
+			filter.Add(r.Deletion)
+		}
+		if len(r.Nodes) > 0 {
+			nodeFilter.Add(Deletion{Nodes: r.Nodes, NodeWords: r.NodeWords})
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, d := range nodeFilter.Reveal() {
+		s.deletedNodes = append(s.deletedNodes, d.Nodes...)
+	}
+
+	s.deletes = make(map[uint32][]*deletesOfSelector)
 	bySelector := make(map[string]*deletesOfSelector)
-	for _, d := range history {
-		key := string(d.MetricWords.Append([]byte(d.Metric)))
-		group := bySelector[key]
-		if group == nil {
-			sel := parseSelector(window.Metric(d.Metric))
-			group = &deletesOfSelector{
-				revealed: Deletion{Metric: d.Metric, MetricWords: d.MetricWords},
-				selector: sel, namesLabels: namesLabels(sel), endForAllNodes: math.MinInt64,
+	for _, d := range filter.Reveal() {
+		if bySelector[d.Metric] == nil {
+			if bySelector[d.Metric], err = s.indexSelector(parseSelector(window.Metric(d.Metric))); err != nil {
+				return err
 			}
-			group.hasHashes = group.revealed.HasHashes()
-			bySelector[key] = group
-			x.add(group)
 		}
-
-		nodes, _ := window.CompileNodes(d.Nodes) // Check has validated the patterns
-		group.deletes = append(group.deletes, recordedDelete{d, nodes})
-		if nodes.All() {
-			group.endForAllNodes = max(group.endForAllNodes, d.Span.To)
-		}
+		bySelector[d.Metric].add(&d)
 	}
-	return x
+	return nil
 }
 
-func (x deleteIndex) add(d *deletesOfSelector) {
-	values := []string{""}
-	for _, c := range d.selector.Open().Conditions() {
-		if value, ok := c.Equals(); ok {
-			values = append(values, value)
-		}
-	}
-	longest := slices.MaxFunc(values, func(a, b string) int { return len(a) - len(b) })
-
-	name := d.selector.Name()
-	if x[name] == nil {
-		x[name] = make(map[string][]*deletesOfSelector)
-	}
-	x[name][longest] = append(x[name][longest], d)
-}
-
-// find returns the deletes that select a metric. It may repeat some.
-func (x deleteIndex) find(m window.Metric) (found []*deletesOfSelector) {
-	for _, name := range []string{m.Name(), erasure.Token(m.Name())} {
-		byValue := x[name]
-		if byValue == nil {
-			continue
-		}
-
-		found = append(found, byValue[""]...)
-		for _, l := range m.Labels() {
-			found = append(found, byValue[l.Value]...)
-			found = append(found, byValue[erasure.Token(l.Value)]...)
-		}
-	}
+// readDeletedTexts returns the texts of the metrics whose name has a delete, and of all nodes if a delete lists any.
+func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
+	names, hasNodes := make(map[uint64]bool), false
+	err := s.eachDelete(s.ctx, "", func(r *deleteRecord) error {
+		names[r.nameHash()] = true
+		hasNodes = hasNodes || len(r.Nodes) > 0
+		return nil
+	})
 
 	texts := make(erasure.Dictionary)
-	if slices.ContainsFunc(found, func(d *deletesOfSelector) bool { return d.hasHashes }) {
-		texts.AddMetric(m)
+	for node := uint32(0); hasNodes && node < s.fileState.nodeCount; node++ {
+		texts.Add(s.nodes.ID(node))
 	}
-	return slices.DeleteFunc(found, func(d *deletesOfSelector) bool {
-		d.reveal(texts)
-		return !d.selector.Match(m)
-	})
+	for number := uint32(0); err == nil && len(names) > 0 && number < s.fileState.metricCount; number++ {
+		var m *metric
+		if m, err = s.metricByNumber(number); err == nil && names[erasure.Hash(m.nameWithLabels().Name())] {
+			texts.AddMetric(m.nameWithLabels())
+		}
+		err = cmp.Or(err, s.checkAborted(s.ctx))
+	}
+	return texts, err
 }
 
-func (d *deletesOfSelector) reveal(texts erasure.Dictionary) {
-	if !d.hasHashes {
-		return
-	}
-	if revealed := d.revealed.Reveal(texts); revealed.Metric != d.revealed.Metric {
-		d.revealed = revealed
-		d.selector = parseSelector(window.Metric(revealed.Metric))
-		d.hasHashes = revealed.HasHashes()
-	}
+func (s *nameScanner) indexSelector(sel window.Selector) (*deletesOfSelector, error) {
+	d := &deletesOfSelector{namesLabels: namesLabels(sel), byNode: make(map[string][]window.Span), endForAllNodes: math.MinInt64}
+	return d, s.eachOfSelector(s.ctx, sel, func(sets labelSets, positions *rows.NodeSet) error {
+		for position := range positions.All {
+			number := sets.numberAt(position)
+			s.deletes[number] = append(s.deletes[number], d)
+		}
+		return nil
+	}, "", rows.ShadowMark)
 }
 
-// coversSeries reports whether one of the deletes was meant for a series without values, which has the given live spans.
-// Such spans remain after the delete of a window, and a sender that is still running adds new ones at once. But a
-// series that began later was never deleted.
-func (d *deletesOfSelector) coversSeries(node string, spans []rows.LiveSpan) bool {
-	first, last := spans[0], spans[len(spans)-1]
-	isOnlyEndMarker := first.First == last.Last && last.Signal == rows.SignalEnd && !last.Reported
-	token := erasure.Token(node)
+// isSeriesDeleted reports whether the deletes of a metric cover all the time in which a series was live, so that no result
+// outside their windows depends on it. A later span that has only an end marker does not count, because a stopped sender
+// leaves one.
+func (s *nameScanner) isSeriesDeleted(metric uint32, node string, spans []rows.LiveSpan) bool {
+	var deleted spanset.Set
+	for _, d := range s.deletes[metric] {
+		for _, span := range d.byNode[node] {
+			deleted = spanset.Add(deleted, span)
+		}
+		for _, p := range d.byPattern {
+			if p.nodes.Match(node) {
+				deleted = spanset.Add(deleted, p.Span)
+			}
+		}
+	}
 
-	return slices.ContainsFunc(d.deletes, func(r recordedDelete) bool {
-		wasLive := first.First <= r.Span.To+maxLiveGapSeconds && last.Last >= r.Span.From
-		return (wasLive || isOnlyEndMarker) && (r.nodes.Match(node) || slices.Contains(r.Nodes, token))
+	return len(deleted) > 0 && !slices.ContainsFunc(spans, func(span rows.LiveSpan) bool {
+		isLaterEndMarker := span.First == span.Last && span.Signal == rows.SignalEnd && !span.Reported && span.First >= deleted[0].From
+		return !isLaterEndMarker && len(spanset.Subtract(spanset.Set{liveTimeOfSpan(span, s.cluster.Tiers.Base())}, deleted)) > 0
 	})
 }

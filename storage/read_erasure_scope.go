@@ -33,23 +33,6 @@ func (e *eraseScope) hide(text string) string {
 	return text
 }
 
-// hideInHistory takes the erased texts out of the past deletes, and all words out of their patterns, any of which may
-// be part of a name. It adds the unknown nodes to the erased texts, because a delete may have been repeated after their
-// erasure.
-func (v *view) hideInHistory(history deleteHistory, scope *eraseScope) (hidden deleteHistory, _ error) {
-	for _, d := range history {
-		unknown, err := v.findUnknownNodes(d.Nodes)
-		if err != nil {
-			return nil, err
-		}
-		for _, id := range unknown {
-			scope.texts[id] = true
-		}
-		hidden = append(hidden, d.Hide(scope.hide))
-	}
-	return hidden.trimmed(), nil
-}
-
 // erasedFamily describes the label sets that one name loses.
 type erasedFamily struct {
 	name      string

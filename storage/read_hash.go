@@ -10,6 +10,7 @@ import (
 	"hash"
 	"slices"
 
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/layout"
 	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/marks"
@@ -106,6 +107,9 @@ func (p *Pin) Hash(ctx context.Context, progress func(n uint64)) (sum [32]byte, 
 	if err := v.hashGaps(d); err != nil {
 		return sum, 0, err
 	}
+	if err := v.guard(d.writeDeletes); err != nil {
+		return sum, 0, err
+	}
 	err = v.walk(ctx, func(r Row) error {
 		if n++; progress != nil && n%recordsPerProgressReport == 0 {
 			progress(n)
@@ -134,6 +138,24 @@ type contentHasher struct {
 	ctx        context.Context
 	onProgress func(uint64) // may be nil
 	steps      uint64
+}
+
+// writeDeletes hashes the deletes of ClusterFormat11. It adds up their hashes, because a flush changes their order.
+func (d *contentHasher) writeDeletes() error {
+	if d.view.appliedState.deleteSerial == 0 {
+		return nil
+	}
+
+	var sum uint64
+	err := d.view.eachDelete(d.ctx, "", func(r *deleteRecord) error {
+		if r.serial > 0 {
+			r.storedFrom = 0 // without steps, it depends on the member's catalogue
+			sum += erasure.Hash(string(r.append(r.key())))
+		}
+		return d.step()
+	})
+	d.writeNumber(sum)
+	return err
 }
 
 // step counts a record that is not a row, and periodically reports progress and checks for cancellation.

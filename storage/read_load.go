@@ -106,7 +106,7 @@ func (l *loadedFile) read(tx *bbolt.Tx) (err error) {
 	}
 
 	// The other tables grow with the history, and are left to the verification.
-	growing := []string{rows.TableNodes, rows.TableSeries, rows.TableLiveness, rows.TableGaps}
+	growing := []string{rows.TableNodes, rows.TableSeries, rows.TableLiveness, rows.TableGaps, rows.TableDeletes}
 	return checkDigests(tx, func(table string) bool {
 		return !l.state.archive.exists() || !slices.Contains(growing, table) && !strings.HasPrefix(table, rows.PrefixArchive)
 	})

@@ -109,7 +109,7 @@ func TestDelete_IsRecordedIfItRecallsNothing(t *testing.T) {
 
 	noon := spanOfDay(1).From + day/2
 	f.remove(deletion(0, 0, `lat{job="j0",*}`, window.Span{From: noon, To: noon + 3600}, podName(1, 5)))
-	if got, want := f.db.Exclusions("lat"), f.plain.Exclusions("lat"); len(want) != 1 || !reflect.DeepEqual(got, want) {
+	if got, want := deletesOf(t, f.db, "lat"), deletesOf(t, f.plain, "lat"); len(want) != 1 || !reflect.DeepEqual(got, want) {
 		t.Errorf("Exclusions = %+v, want %+v", got, want)
 	}
 }

@@ -87,6 +87,7 @@ type headView struct {
 	deltaCount uint32
 	liveness   livenessLog
 	gaps       []rows.Gap
+	deletes    []deleteRecord
 }
 
 // beginTxAndDropFlushedHeads begins the read transaction and drops the heads that it already
@@ -319,9 +320,9 @@ func (v *view) captureHeads(ms *memoryState) error {
 	v.cluster, v.catalogue, v.appliedState = ms.cluster, ms.catalogue, ms.appliedState
 	v.residents = ms.catalogue.residents
 	if h := ms.frozenHead; h != nil {
-		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps}
+		v.heads[0] = headView{h, h.stateAtFreeze.index, h.deltaCount, h.liveness, h.gaps, h.deletes}
 	}
 	h := ms.currentHead
-	v.heads[1] = headView{h, ms.appliedState.index, h.deltaCount, h.liveness, h.gaps}
+	v.heads[1] = headView{h, ms.appliedState.index, h.deltaCount, h.liveness, h.gaps, h.deletes}
 	return nil
 }

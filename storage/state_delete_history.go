@@ -2,162 +2,148 @@ package storage
 
 import (
 	"encoding/binary"
+	"math"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
-	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// maxDeleteHistoryBytes bounds the encoded deleteHistory, which every flush writes. It
-// exceeds the size of any one delete.
-const maxDeleteHistoryBytes = 64 << 10
-
-// deleteHistory lists past deletes, oldest first. Without it, deleted values would look like values
-// that never arrived, which PromQL takes from the upstream Prometheus. The list is replaced, never
-// modified. Its encoding is that of its entries; see Deletion.append and appendWords.
+// deleteRecord is a row of rows.TableDeletes. Without it, deleted values would look like values that never arrived, which
+// an import and PromQL take from Prometheus. It is never changed or dropped. The key and the value are:
 //
-// An entry begins at the catalogue's time bound of its metrics. Members may differ in that bound, by
-// time without values, so Hash omits the history.
-//
-// After an erasure, an entry has hashes in place of the erased names and of the words of its patterns; see Deletion.Hide.
-//
-// A delete without a start has a second entry, for the time before that bound. An import leaves that time empty,
-// but PromQL still takes it from the upstream, since the cluster never had it.
-type deleteHistory []Deletion
-
-func isEarlierTime(d Deletion) bool {
-	return d.Span.From == window.MinTime && d.Span.To != window.MaxTime
+//	u64 BE hash of the metric name . u64 BE (serial + 2^63)
+//	see Deletion.append . see Deletion.appendWords . zigzag clock (ms) . zigzag stored from (s)
+type deleteRecord struct {
+	// Deletion has the window as it was logged, and only hashes of its texts; see Deletion.Hide.
+	Deletion
+	// serial counts the deletes of ClusterFormat11 from 1. It is negative for an entry of oldDeleteList.
+	serial  int64
+	clockMs int64
+	// storedFrom is the time at which the selected metrics began, or window.MaxTime if there were none.
+	storedFrom int64
 }
 
-// withEarlierTime returns the history with the second entry of a delete, which displaces no first one.
-func (h deleteHistory) withEarlierTime(d Deletion) deleteHistory {
-	return append(slices.Clip(h), d).withoutExcessEarlierTime()
+// pastSpan returns the window without the time after the delete, whose values it could not take.
+func (r *deleteRecord) pastSpan(base window.Width) window.Span {
+	return r.Span.Intersect(window.Span{From: window.MinTime, To: base.Bucket(r.clockMs / 1000).End()})
 }
 
-// withoutExcessEarlierTime drops the oldest second entries until the history fits, or has none.
-func (h deleteHistory) withoutExcessEarlierTime() (kept deleteHistory) {
-	excessBytes := h.encodedBytes() - maxDeleteHistoryBytes
-	if excessBytes <= 0 {
-		return h
-	}
-
-	for i, d := range h {
-		if excessBytes > 0 && isEarlierTime(d) {
-			excessBytes -= h[i : i+1].encodedBytes()
-		} else {
-			kept = append(kept, d)
-		}
-	}
-	return kept
+// storedSpan is pastSpan without the time that the cluster never had.
+func (r *deleteRecord) storedSpan(base window.Width) window.Span {
+	return r.pastSpan(base).Intersect(window.Span{From: r.storedFrom, To: window.MaxTime})
 }
 
-// withDelete returns the history with one more delete. If the history is full, the deletes of that
-// name and those nodes become one entry for all label sets. If that is not enough, the oldest go.
-func (h deleteHistory) withDelete(d Deletion) deleteHistory {
-	h = append(slices.Clip(h), d).withoutExcessEarlierTime()
-	if h.encodedBytes() <= maxDeleteHistoryBytes {
-		return h
-	}
-
-	name := window.Metric(d.Metric).Name()
-	var next deleteHistory
-	for _, o := range h[:len(h)-1] {
-		if window.Metric(o.Metric).Name() == name && o.hasSameNodes(&d) {
-			d.Metric, d.MetricWords = name+"{*}", nil
-			d.Span = spanset.Enclosing(d.Span, o.Span)
-		} else {
-			next = append(next, o)
-		}
-	}
-	next = append(next, d)
-	for size := next.encodedBytes(); size > maxDeleteHistoryBytes; next = next[1:] {
-		size -= next[:1].encodedBytes()
-	}
-	return next
+// mayBeWidened reports whether an earlier release may have merged the record from deletes of some label sets.
+func (r *deleteRecord) mayBeWidened() bool {
+	return r.serial < 0 && r.Metric == window.Metric(r.Metric).Name()+"{*}"
 }
 
-// trimmed returns a history that has grown in several entries as withDelete would have left it.
-func (h deleteHistory) trimmed() deleteHistory {
-	if h = h.withoutExcessEarlierTime(); h.encodedBytes() <= maxDeleteHistoryBytes {
-		return h
-	}
+func (r *deleteRecord) nameHash() uint64 {
+	hash, _ := erasure.ParseToken(window.Metric(r.Metric).Name())
+	return hash
+}
 
-	var fitting deleteHistory
-	for _, d := range h {
-		fitting = fitting.withDelete(d)
+func (r *deleteRecord) key() []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, r.nameHash()), uint64(r.serial-math.MinInt64))
+}
+
+func (r *deleteRecord) append(b []byte) []byte {
+	b = r.appendWords(r.Deletion.append(b))
+	return binary.AppendVarint(binary.AppendVarint(b, r.clockMs), r.storedFrom)
+}
+
+func parseDeleteRecord(key, payload []byte) (deleteRecord, error) {
+	r := binread.Reader{Rest: payload}
+	d := deleteRecord{Deletion: readDeletion(&r)}
+	d.readWords(&r)
+	d.clockMs = r.Varint("clock")
+	d.storedFrom = r.Varint("start of the metrics")
+
+	if len(key) != 16 || binary.BigEndian.Uint64(key) != d.nameHash() {
+		r.Fail("the key is not that of the record")
+	} else {
+		d.serial = int64(binary.BigEndian.Uint64(key[8:])) + math.MinInt64
 	}
-	return fitting
+	return d, r.Done()
 }
 
 // appendWords writes
 //
-//	per entry: words of the metric . words of the nodes        see erasure.Words.Append
-func (h deleteHistory) appendWords(b []byte) []byte {
-	for i := range h {
-		b = h[i].NodeWords.Append(h[i].MetricWords.Append(b))
-	}
-	return b
+//	words of the metric . words of the nodes        see erasure.Words.Append
+func (d *Deletion) appendWords(b []byte) []byte { return d.NodeWords.Append(d.MetricWords.Append(b)) }
+
+func (d *Deletion) readWords(r *binread.Reader) {
+	d.MetricWords = erasure.ReadWords(r)
+	d.NodeWords = erasure.ReadWords(r)
 }
 
-// readWords decodes the output of appendWords into the entries.
-func (h deleteHistory) readWords(r *binread.Reader) {
-	for i := range h {
-		h[i].MetricWords = erasure.ReadWords(r)
-		h[i].NodeWords = erasure.ReadWords(r)
-	}
-}
-
-// encodedBytes returns the length of the encoding, without building it. It omits the lengths of the lists of words.
-func (h deleteHistory) encodedBytes() (size int) {
-	var scratch [binary.MaxVarintLen64]byte
-	uvarintBytes := func(n uint64) int { return binary.PutUvarint(scratch[:], n) }
-	textBytes := func(text string) int { return uvarintBytes(uint64(len(text))) + len(text) }
-
-	for i := range h {
-		d := &h[i]
-		size += textBytes(d.Metric)
-		size += binary.PutVarint(scratch[:], d.Span.From)
-		size += uvarintBytes(uint64(d.Span.To - d.Span.From))
-		size += uvarintBytes(uint64(len(d.Nodes)))
-		for _, pattern := range d.Nodes {
-			size += textBytes(pattern)
-		}
-		size += d.MetricWords.EncodedBytes() + d.NodeWords.EncodedBytes()
-	}
-	return size
-}
-
-// listExclusions implements DB.Exclusions.
-func (s *state) listExclusions(name string) (list []Quarantine) {
-	for _, r := range s.quarantineRules {
-		if r.isActive() && window.Metric(r.Metric).Name() == name {
-			list = append(list, r.Quarantine)
-		}
-	}
-	for _, d := range s.pastDeletes {
-		if erasure.StandsFor(window.Metric(d.Metric).Name(), name) && !isEarlierTime(d) {
-			list = append(list, Quarantine{Deletion: d})
-		}
-	}
-	return list
-}
-
-// recordDelete adds a command to the history, if it is a delete. It leaves out the future. The time before the
-// deleted metrics began gets an entry of its own, and only if the delete has no start.
+// recordDelete records a command, if it is a delete.
 func (sm *stateMachine) recordDelete(c *removalCommand, storedFrom int64) {
-	d := c.Deletion
-	d.Span.From = max(d.Span.From, storedFrom)
-	d.Span.To = min(d.Span.To, sm.cluster.Tiers.Base().Bucket(c.clockMs/1000).End())
-	if c.kind != removalDelete || sm.cluster.Format < ClusterFormat7 || d.Span.Empty() {
+	if c.kind != removalDelete || sm.cluster.Format < ClusterFormat7 {
 		return
 	}
 
-	history := sm.appliedState.pastDeletes.withDelete(d)
-	if c.Deletion.Span.From == window.MinTime {
-		d.Span = window.Span{From: window.MinTime, To: d.Span.From}
-		history = history.withEarlierTime(d)
+	s := &sm.appliedState
+	r := deleteRecord{Deletion: c.Deletion, serial: s.deleteSerial + 1, clockMs: c.clockMs, storedFrom: storedFrom}
+	if sm.cluster.Format < ClusterFormat11 {
+		s.oldDeletes = s.oldDeletes.with(&r, sm.cluster.Tiers.Base())
+		return
 	}
-	sm.appliedState.pastDeletes = history
+
+	r.Deletion = r.Hide()
+	s.deleteSerial = r.serial
+	sm.addDeleteRecord(r)
+}
+
+func (sm *stateMachine) addDeleteRecord(r deleteRecord) {
+	sm.currentHead.deletes = append(sm.currentHead.deletes, r)
+	sm.currentHead.needsFlush = true
+	sm.appliedState.deleteRowCount++
+}
+
+// oldDeleteList holds the deletes of the formats before ClusterFormat11, which moves them to the table. It is replaced,
+// never modified. Its texts are in clear until an erasure. Releases up to 0.11.0 merge and drop its entries, so members
+// may differ in it.
+//
+// An entry has the storedSpan of its delete. A delete without a start has a second entry, for the time before.
+type oldDeleteList []Deletion
+
+func (l oldDeleteList) with(r *deleteRecord, base window.Width) oldDeleteList {
+	d := r.Deletion
+	if d.Span = r.storedSpan(base); d.Span.Empty() {
+		return l
+	}
+
+	l = append(slices.Clip(l), d)
+	if r.Span.From == window.MinTime {
+		d.Span = window.Span{From: window.MinTime, To: d.Span.From}
+		l = append(l, d)
+	}
+	return l
+}
+
+func (l oldDeleteList) hide() oldDeleteList {
+	return lists.Map(l, func(d Deletion) Deletion { return d.Hide() })
+}
+
+// record converts an entry.
+func (l oldDeleteList) record(i int) deleteRecord {
+	span := l[i].Span
+	r := deleteRecord{Deletion: l[i].Hide(), serial: int64(math.MinInt32 + i), clockMs: 1000 * (span.To - 1), storedFrom: span.From}
+	if span.From == window.MinTime {
+		r.storedFrom = window.MaxTime
+	}
+	return r
+}
+
+// moveOldDeletes is part of the step to ClusterFormat11.
+func (sm *stateMachine) moveOldDeletes() {
+	s := &sm.appliedState
+	for i := range s.oldDeletes {
+		sm.addDeleteRecord(s.oldDeletes.record(i))
+	}
+	s.oldDeletes = nil
 }

@@ -51,14 +51,14 @@ func (sm *stateMachine) erasesNames(e *Entry) bool {
 	return e.WriterTerm == e.Term && len(sm.appliedState.unfinishedRemovals) == 0
 }
 
-// HasHashes reports whether a recorded delete has tokens in place of erased names, or hidden words.
+// HasHashes reports whether a recorded delete has tokens in place of names, or hidden words.
 func (d *Deletion) HasHashes() bool {
 	return len(d.MetricWords)+len(d.NodeWords) > 0 || erasure.HasToken(d.Metric) || erasure.HasToken(d.Nodes...)
 }
 
-// Hide returns a copy of d without the words of its patterns, in which replace has been applied to each name, label
-// value and node that d spells out.
-func (d *Deletion) Hide(replace func(string) string) Deletion {
+// Hide returns a copy of d that has a token for each name, label value and node, and no words in its patterns. It leaves
+// the tokens that d has already. DeleteFilter undoes it.
+func (d *Deletion) Hide() Deletion {
 	hidden := *d
 	if len(d.MetricWords) == 0 {
 		hidden.Metric, hidden.MetricWords = erasure.HideInSelector(d.Metric)
@@ -66,21 +66,12 @@ func (d *Deletion) Hide(replace func(string) string) Deletion {
 	if len(d.NodeWords) == 0 {
 		hidden.Nodes, hidden.NodeWords = erasure.HideInNodes(d.Nodes)
 	}
-	return hidden.replaceTexts(replace)
-}
-
-// Reveal returns a copy of d with those of its hidden words and names that occur in texts. For a series whose texts
-// are all there, the result is as good as the original delete.
-func (d *Deletion) Reveal(texts erasure.Dictionary) Deletion {
-	revealed := *d
-	revealed.Metric, revealed.MetricWords = d.MetricWords.RevealInSelector(d.Metric, texts)
-	revealed.Nodes, revealed.NodeWords = d.NodeWords.RevealInNodes(d.Nodes, texts)
-
-	// Most calls reveal nothing, and need not parse the selector.
-	if revealed.Metric == d.Metric && !texts.Knows(d.Metric) && !texts.Knows(d.Nodes...) {
-		return revealed
-	}
-	return revealed.replaceTexts(texts.Reveal)
+	return hidden.replaceTexts(func(text string) string {
+		if _, isToken := erasure.ParseToken(text); isToken {
+			return text
+		}
+		return erasure.Token(text)
+	})
 }
 
 func (d *Deletion) replaceTexts(replace func(string) string) Deletion {
@@ -92,9 +83,6 @@ func (d *Deletion) replaceTexts(replace func(string) string) Deletion {
 
 // Equal reports whether two deletions are written alike.
 func (d *Deletion) Equal(o Deletion) bool {
-	return d.Metric == o.Metric && slices.Equal(d.MetricWords, o.MetricWords) && d.hasSameNodes(&o) && d.Span == o.Span
-}
-
-func (d *Deletion) hasSameNodes(o *Deletion) bool {
-	return slices.Equal(d.Nodes, o.Nodes) && slices.Equal(d.NodeWords, o.NodeWords)
+	return d.Metric == o.Metric && slices.Equal(d.Nodes, o.Nodes) && d.Span == o.Span &&
+		slices.Equal(d.MetricWords, o.MetricWords) && slices.Equal(d.NodeWords, o.NodeWords)
 }

@@ -81,7 +81,8 @@ type head struct {
 	// the flush runs when skippedFlushCount reaches idleFlushAt.
 	deferredPointCount, idleFlushAt int
 	liveness                        livenessLog
-	gaps                            []rows.Gap // in log order; append-only
+	gaps                            []rows.Gap     // in log order; append-only
+	deletes                         []deleteRecord // in log order; append-only
 	producerChanges                 []dedup.Change
 	// recalledMetrics and recalledNodeGroups became resident in this head, and are still archived in the file.
 	recalledMetrics    []*metric

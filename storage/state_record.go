@@ -39,12 +39,13 @@ const (
 //	uvarint rows in the liveness table . zigzag start of liveness records (s)
 //	uvarint sets of totals . uvarint totals
 //	uvarint rows in the gaps table
-//	uvarint past deletes . see deleteHistory
+//	uvarint old deletes . per delete: see Deletion.append
 //	uvarint archive version . uvarint archived metrics . zigzag end of their values (s) . uvarint converting
 //	see retention.Rules.Append . see retention.Version.Append
 //	uvarint unfinished removals . see unfinishedRemoval
 //	uvarint rows in the pending table
-//	see deleteHistory.appendWords
+//	per old delete: see Deletion.appendWords
+//	uvarint rows in the deletes table . uvarint serial of the last delete
 //
 // Before init the record ends after the third line. The lines from the peaks on are optional:
 // unused lines at the end are omitted, and an unused line before a used one is written as zero. The
@@ -97,8 +98,10 @@ type state struct {
 	numTotalSets, numTotals uint32
 	// gapRowCount is the number of rows in the gaps table. Only the flush maintains it.
 	gapRowCount uint64
-	// pastDeletes lists the deletes since ClusterFormat7.
-	pastDeletes deleteHistory
+	// oldDeletes is empty from ClusterFormat11 on, which has a table of deletes instead.
+	oldDeletes     oldDeleteList
+	deleteRowCount uint64
+	deleteSerial   int64
 	// archive describes the archive of the file. Only the writers of the file maintain it.
 	archive archiveState
 	// retentionRules gives some names a maximum age. The file has no rows that had expired in the version
@@ -207,6 +210,10 @@ func (s *state) optionalSections() [][]byte {
 	for i := range s.pendingRemovals {
 		quarantines = s.pendingRemovals[i].appendQuarantineFields(quarantines)
 	}
+	var words []byte
+	for i := range s.oldDeletes {
+		words = s.oldDeletes[i].appendWords(words)
+	}
 	return [][]byte{
 		peaks,
 		appendList(nil, s.pendingRemovals, (*removal).append),
@@ -217,12 +224,13 @@ func (s *state) optionalSections() [][]byte {
 		binary.AppendVarint(number(s.livenessRowCount), s.livenessEnabledAt),
 		binary.AppendUvarint(number(uint64(s.numTotalSets)), uint64(s.numTotals)),
 		number(s.gapRowCount),
-		appendList(nil, s.pastDeletes, (*Deletion).append),
+		appendList(nil, s.oldDeletes, (*Deletion).append),
 		s.archive.append(nil),
 		s.sweptRules.Append(s.retentionRules.Append(nil)),
 		appendList(nil, s.unfinishedRemovals, (*unfinishedRemoval).append),
 		number(uint64(s.pendingRowCount)),
-		s.pastDeletes.appendWords(nil),
+		words,
+		binary.AppendUvarint(number(s.deleteRowCount), uint64(s.deleteSerial)),
 	}
 }
 
@@ -332,8 +340,8 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 	if has("gaps") {
 		s.gapRowCount = r.Uvarint("gap rows")
 	}
-	if has("past deletes") {
-		s.pastDeletes = readList(r, "past deletes", len(r.Rest), readDeletion)
+	if has("old deletes") {
+		s.oldDeletes = readList(r, "old deletes", len(r.Rest), readDeletion)
 	}
 	if has("archive") {
 		s.archive = archiveState{
@@ -354,8 +362,14 @@ func (s *state) readOptionalSections(r *binread.Reader) {
 	if has("pending list") {
 		s.pendingRowCount = uint32(r.Number("pending rows", math.MaxUint32))
 	}
-	if has("words of past deletes") {
-		s.pastDeletes.readWords(r)
+	if len(s.oldDeletes) > 0 && has("words of old deletes") {
+		for i := range s.oldDeletes {
+			s.oldDeletes[i].readWords(r)
+		}
+	}
+	if has("records of deletes") {
+		s.deleteRowCount = r.Uvarint("rows of deletes")
+		s.deleteSerial = int64(r.Number("serial of the last delete", math.MaxInt64))
 	}
 	if last != nil && isUnusedSection(last) {
 		r.Fail("%s: section is present but empty", lastName)

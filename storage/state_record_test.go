@@ -23,7 +23,7 @@ func TestState_OmitsOnlyTrailingUnusedSections(t *testing.T) {
 		func(s *state) { s.livenessEnabledAt = 1 },
 		func(s *state) { s.numTotalSets = 1 },
 		func(s *state) { s.gapRowCount = 1 },
-		func(s *state) { s.pastDeletes = deleteHistory{d} },
+		func(s *state) { s.oldDeletes = oldDeleteList{d} },
 	}
 	all := sha256.New()
 	for mask := range uint64(1) << len(uses) {

@@ -100,7 +100,7 @@ func TestRemovalSteps_RecordTheDeleteAsOfItsEntry(t *testing.T) {
 	db.clock = db.clock.Add(time.Minute)
 	db.finish(ignoreStep)
 
-	if got, want := db.Exclusions("m"), spanOf(epoch.Unix(), epoch.Unix()+10); len(got) != 1 || got[0].Span != want {
+	if got, want := deletesOf(t, db.DB, "m"), spanOf(epoch.Unix(), epoch.Unix()+10); len(got) != 1 || got[0].Span != want {
 		t.Errorf("Exclusions = %+v, want one for %v", got, want)
 	}
 }

@@ -192,7 +192,7 @@ func TestRetentionRule_KeepsQuarantinesAndRecordsNoDelete(t *testing.T) {
 	f.limit("debug", 3)
 	f.settle()
 
-	if got := f.Exclusions("debug"); !reflect.DeepEqual(got, []Quarantine{hidden}) {
+	if got, err := f.Exclusions(ctx, "debug"); err != nil || len(got) != 1 || !reflect.DeepEqual(got[0].Quarantine, hidden) {
 		t.Errorf("Exclusions = %v, want only the quarantine", got)
 	}
 	if got := f.storedDays(rows.ShadowMark + "debug"); len(got) != 4 {

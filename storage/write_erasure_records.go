@@ -8,9 +8,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// The state record repeats names in ended quarantines, coarse spans and past deletes. The last two must keep their
-// effect: without its record, a deleted label set would return with an import, or from the upstream Prometheus. So
-// their erased texts become hashes, which select the same series.
+// The state record repeats names in ended quarantines, coarse spans and old deletes. The last two must keep their
+// effect, so their texts become hashes, which select the same series.
 
 func (x *eraser) eraseInRecords() error {
 	s := &x.newState
@@ -34,10 +33,8 @@ func (x *eraser) eraseInRecords() error {
 	}
 	s.coarseSpans = s.coarseSpans.coalesce(0)
 
-	// Members may differ in their history, so no other record may depend on the texts that it adds.
-	var err error
-	s.pastDeletes, err = x.view.hideInHistory(s.pastDeletes, &x.eraseScope)
-	return err
+	s.oldDeletes = s.oldDeletes.hide()
+	return nil
 }
 
 // concerns reports whether a quarantine or release selects or names an erased label set or node. Its reason may then

@@ -155,6 +155,9 @@ func (f *flushTx) write() error {
 	if err := f.flusher.gaps.write(f.rowTx, h); err != nil {
 		return err
 	}
+	for _, r := range h.deletes {
+		f.writer.Put(rows.TableDeletes, r.key(), r.append(nil))
+	}
 	f.writeNewCatalogueNames()
 	f.flusher.totalSets.write(f.writer)
 	if !f.isMaintenance {

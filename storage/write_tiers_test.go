@@ -360,7 +360,7 @@ func (m *tierMachine) actions() map[string]func(*rapid.T) {
 }
 
 func (m *tierMachine) run() {
-	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat10, ClusterFormat10, ClusterFormat9, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
+	m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat11, ClusterFormat11, ClusterFormat10, ClusterFormat9, ClusterFormat8, ClusterFormat7, ClusterFormat2, 0}).Draw(m.t, "format"))
 	defer func() { _ = m.db.Kill() }()
 	m.addHistory()
 	m.t.Repeat(m.actions())

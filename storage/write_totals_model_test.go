@@ -65,7 +65,7 @@ func TestTotals_NeverChangeResults(t *testing.T) {
 		if rapid.Bool().Draw(rt, "pod label") {
 			m.genMetric = rapid.Map(m.genMetric, strings.NewReplacer("}", `,pod="$node"}`).Replace)
 		}
-		m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat10, ClusterFormat10, ClusterFormat9, ClusterFormat8, ClusterFormat7}).Draw(rt, "format"))
+		m.begin(rapid.SampledFrom([]ClusterFormat{ClusterFormat11, ClusterFormat11, ClusterFormat10, ClusterFormat9, ClusterFormat8, ClusterFormat7}).Draw(rt, "format"))
 		defer func() { _ = m.db.Kill() }()
 		m.addHistory()
 		for m.db.catalogue.family("m") == nil || m.db.catalogue.family("m").list.labels == nil {

@@ -67,13 +67,29 @@ func TestHideInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 			m := window.Metric("m{" + window.NewCondition("a", window.OpEqual, value).String() + "}")
 			texts := make(Dictionary)
 			texts.AddMetric(m)
-			text, rest := words.RevealInSelector(hidden, texts)
+			text, rest := words.RevealInSelector(hidden, words.Find(texts))
 			revealed, err := match.ParseStored(text)
 			if err != nil || revealed.Match(m) != original.Match(m) || len(rest) == 0 && text != original.String() {
 				t.Fatalf("%s is revealed as %s (%v), which differs for %s", original, text, err, m)
 			}
+			if original.Match(m) && slices.ContainsFunc(revealed.Conditions(), rest.AreNeededBy) {
+				t.Fatalf("%s matches %s, but %s needs a word that was not found", original, m, text)
+			}
 		}
 	})
+}
+
+func TestWords_AreNeededBy(t *testing.T) {
+	for condition, want := range map[string]bool{
+		`=~"ann@.*"`: true, `=~"(?i).*ann.*"`: true, `=~"ann|bob|joe"`: true, `=~"(ann-.*|.*-bob)+"`: true,
+		`=~"ann|b.*"`: false, `=~"(ann)?.*"`: false, `=~"ann|b"`: false, `!~"ann"`: false,
+	} {
+		hidden, words := HideInSelector("m{user" + condition + "}")
+		sel, err := match.ParseStored(hidden)
+		if err != nil || words.AreNeededBy(sel.Conditions()[0]) != want {
+			t.Errorf("AreNeededBy(%s) = %v (%v), want %v", condition, !want, err, want)
+		}
+	}
 }
 
 func TestHideInNodes_KeepsTheSelectionAfterReveal(t *testing.T) {
@@ -89,7 +105,7 @@ func TestHideInNodes_KeepsTheSelectionAfterReveal(t *testing.T) {
 		for _, id := range rapid.SliceOfN(someValue, 20, 20).Draw(t, "nodes") {
 			texts := make(Dictionary)
 			texts.Add(id)
-			list, rest := words.RevealInNodes(hidden, texts)
+			list, rest := words.RevealInNodes(hidden, words.Find(texts))
 			revealed, err := window.CompileNodes(list)
 			if err != nil || revealed.Match(id) != original.Match(id) || len(rest) == 0 && !slices.Equal(list, patterns) {
 				t.Fatalf("%q is revealed as %q (%v), which differs for %s", patterns, list, err, id)
@@ -110,8 +126,8 @@ func TestHideInSelector_StaysWithinTheLimitOfAPattern(t *testing.T) {
 func TestWords_ArePinned(t *testing.T) {
 	_, words := HideInNodes([]string{"aB-c*"})
 	b := words.Append(nil)
-	if got, want := hex.EncodeToString(b), "01"+"8068"+"0431302d31"+"b5d4045c3f466fa9"; got != want || words.EncodedBytes() != len(b)-1 {
-		t.Errorf("Append = %s with EncodedBytes %d, want %s", got, words.EncodedBytes(), want)
+	if got, want := hex.EncodeToString(b), "01"+"8068"+"0431302d31"+"b5d4045c3f466fa9"; got != want {
+		t.Errorf("Append = %s, want %s", got, want)
 	}
 }
 
@@ -127,6 +143,6 @@ func FuzzReadWords(f *testing.F) {
 		if again := ReadWords(&binread.Reader{Rest: words.Append(nil)}); !slices.Equal(again, words) {
 			t.Errorf("%v is read back as %v", words, again)
 		}
-		words.RevealInNodes([]string{"\u3400*"}, Dictionary{"": text})
+		words.RevealInNodes([]string{"\u3400*"}, words.Find(Dictionary{0: text}))
 	})
 }

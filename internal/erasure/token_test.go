@@ -2,6 +2,7 @@ package erasure
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -43,6 +44,14 @@ func TestReplaceInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 				t.Errorf("%s is revealed as %s (%v), which differs for %s", selector, revealed, err, m)
 			}
 		}
+	}
+}
+
+func TestRequiredValues_ListsOnlyEqualities(t *testing.T) {
+	hidden := ReplaceInSelector(`m{__res_a="1",b!="2",c="",d=~"x,y=\"",e="3",*}`, Token)
+	want := map[string]string{Token("a"): Token("1"), Token("e"): Token("3")}
+	if got := maps.Collect(RequiredValues(hidden)); !maps.Equal(got, want) {
+		t.Errorf("RequiredValues(%s) = %v, want %v", hidden, got, want)
 	}
 }
 

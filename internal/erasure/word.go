@@ -1,7 +1,6 @@
 package erasure
 
 import (
-	"crypto/sha256"
 	"encoding/binary"
 	"slices"
 	"strings"
@@ -39,11 +38,6 @@ func fold(r rune) rune {
 	return smallest
 }
 
-func hashFolded(folded []byte) uint64 {
-	sum := sha256.Sum256(folded)
-	return binary.BigEndian.Uint64(sum[:])
-}
-
 func newWord(standIn rune, run string) word {
 	var folded []byte
 	shape := strings.Map(func(r rune) rune {
@@ -58,52 +52,84 @@ func newWord(standIn rune, run string) word {
 		}
 		return digit
 	}, run)
-	return word{standIn: standIn, shape: shape, hash: hashFolded(folded)}
+	return word{standIn: standIn, shape: shape, hash: Hash(string(folded))}
 }
 
-// find returns the run of the word, if one of the texts has its letters and digits.
-func (w *word) find(texts Dictionary) (run string, ok bool) {
-	// An escaped character takes one position in a value.
-	var positions []int
-	width, isEscaped := 0, false
-	for _, r := range w.shape {
-		if isEscaped = r == '\\' && !isEscaped; isEscaped {
-			continue
+// The characters of a mask, which is the part of a shape that determines where a word can match. Any other character
+// stands for itself.
+const (
+	maskHidden = '0'
+	maskAny    = '.'
+)
+
+// mask returns one character for each position that the word takes in a value.
+func (w *word) mask() string {
+	isEscaped := false
+	return strings.Map(func(r rune) rune {
+		switch isEscaped = r == '\\' && !isEscaped; {
+		case isEscaped:
+			return -1
+		case isHidden(r):
+			return maskHidden
 		}
-		if isHidden(r) {
-			positions = append(positions, width)
-		}
-		width++
+		return fold(r)
+	}, w.shape)
+}
+
+// Letters holds the folded letters and digits of words, by their hash.
+type Letters map[uint64]string
+
+// Find returns the letters of the words that occur in the texts. Its cost grows with the number of distinct masks, and
+// not with that of the words.
+func (l Words) Find(texts Dictionary) Letters {
+	if len(l) == 0 {
+		return nil
+	}
+	masks := make(map[string][]rune)
+	isWanted := make(map[uint64]bool)
+	for _, w := range l {
+		masks[w.mask()] = []rune(w.mask())
+		isWanted[w.hash] = true
 	}
 
-	var characters []rune
-	var folded []byte
+	found := make(Letters)
+	var letters []byte
 	for _, text := range texts {
-		characters = characters[:0]
-		for _, r := range text {
-			characters = append(characters, fold(r))
-		}
-
-		for start := 0; start+width <= len(characters); start++ {
-			folded = folded[:0]
-			for _, p := range positions {
-				folded = utf8.AppendRune(folded, characters[start+p])
-			}
-			if hashFolded(folded) == w.hash {
-				return w.fill(folded), true
+		folded := []rune(strings.Map(fold, text))
+		for _, mask := range masks {
+			for start := range len(folded) - len(mask) + 1 {
+				if letters = appendMasked(letters[:0], folded[start:], mask); len(letters) == 0 {
+					continue
+				}
+				if hash := Hash(string(letters)); isWanted[hash] {
+					found[hash] = string(letters)
+				}
 			}
 		}
 	}
-	return "", false
+	return found
+}
+
+// appendMasked appends the hidden characters at the start of a text. It returns an empty slice if the mask does not fit.
+func appendMasked(b []byte, text, mask []rune) []byte {
+	for i, want := range mask {
+		switch {
+		case want == maskHidden:
+			b = utf8.AppendRune(b, text[i])
+		case want != maskAny && want != text[i]:
+			return b[:0]
+		}
+	}
+	return b
 }
 
 // fill is the inverse of newWord.
-func (w *word) fill(folded []byte) string {
+func (w *word) fill(folded string) string {
 	return strings.Map(func(digit rune) rune {
 		if !isHidden(digit) {
 			return digit
 		}
-		r, size := utf8.DecodeRune(folded)
+		r, size := utf8.DecodeRuneInString(folded)
 		folded = folded[size:]
 		for range digit - '0' {
 			r = unicode.SimpleFold(r)
@@ -112,11 +138,11 @@ func (w *word) fill(folded []byte) string {
 	}, w.shape)
 }
 
-// reveal calls put with each word that occurs in the texts, and returns the others.
-func (l Words) reveal(texts Dictionary, put func(standIn, run string)) (rest Words) {
+// reveal calls put with each word that was found, and returns the others.
+func (l Words) reveal(found Letters, put func(standIn, run string)) (rest Words) {
 	for _, w := range l {
-		if run, ok := w.find(texts); ok {
-			put(string(w.standIn), run)
+		if letters, ok := found[w.hash]; ok {
+			put(string(w.standIn), w.fill(letters))
 		} else {
 			rest = append(rest, w)
 		}
@@ -126,19 +152,19 @@ func (l Words) reveal(texts Dictionary, put func(standIn, run string)) (rest Wor
 
 var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
-// RevealInSelector undoes HideInSelector for the words that occur in the texts, and returns the others. The selector
+// RevealInSelector undoes HideInSelector for the words that were found, and returns the others. The selector
 // may no longer be canonical.
-func (l Words) RevealInSelector(selector string, texts Dictionary) (string, Words) {
-	rest := l.reveal(texts, func(standIn, run string) {
+func (l Words) RevealInSelector(selector string, found Letters) (string, Words) {
+	rest := l.reveal(found, func(standIn, run string) {
 		selector = strings.Replace(selector, standIn, valueEscaper.Replace(run), 1)
 	})
 	return selector, rest
 }
 
-// RevealInNodes undoes HideInNodes for the words that occur in the texts, and returns the others.
-func (l Words) RevealInNodes(patterns []string, texts Dictionary) ([]string, Words) {
+// RevealInNodes undoes HideInNodes for the words that were found, and returns the others.
+func (l Words) RevealInNodes(patterns []string, found Letters) ([]string, Words) {
 	revealed := slices.Clone(patterns)
-	rest := l.reveal(texts, func(standIn, run string) {
+	rest := l.reveal(found, func(standIn, run string) {
 		for i := range revealed {
 			revealed[i] = strings.Replace(revealed[i], standIn, run, 1)
 		}
@@ -152,24 +178,11 @@ func (l Words) RevealInNodes(patterns []string, texts Dictionary) ([]string, Wor
 func (l Words) Append(b []byte) []byte {
 	b = binary.AppendUvarint(b, uint64(len(l)))
 	for _, w := range l {
-		b = w.append(b)
+		b = binary.AppendUvarint(b, uint64(w.standIn))
+		b = binread.AppendBytes(b, w.shape)
+		b = binary.BigEndian.AppendUint64(b, w.hash)
 	}
 	return b
-}
-
-func (w *word) append(b []byte) []byte {
-	b = binary.AppendUvarint(b, uint64(w.standIn))
-	b = binread.AppendBytes(b, w.shape)
-	return binary.BigEndian.AppendUint64(b, w.hash)
-}
-
-// EncodedBytes returns the length of the output of Append, without the number of words.
-func (l Words) EncodedBytes() (size int) {
-	var scratch [64]byte
-	for _, w := range l {
-		size += len(w.append(scratch[:0]))
-	}
-	return size
 }
 
 // ReadWords decodes the output of Append.

@@ -29,7 +29,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/server/resend"
 	"github.com/distributed-median-tracker/dmt/internal/server/route"
 	"github.com/distributed-median-tracker/dmt/internal/server/rpcerr"
-	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -187,7 +186,6 @@ func (g *Clusters) newSession(ctx context.Context, r query.Request) *session {
 		credentials: auth.CredentialsOf(ctx),
 		names:       make(map[string]namesResult),
 		notes:       make(map[string]*dmtv1.NameNotes),
-		exclusions:  make(map[string][]storage.Quarantine),
 		liveUntil:   make(map[string]map[string]int64),
 	}
 }

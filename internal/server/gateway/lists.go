@@ -129,7 +129,7 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 		return nil, err
 	}
 
-	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Filter: filter}
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Filter: filter, NewestDelete: true}
 	names := make(namesResult)
 	read, err := s.collect(ctx, clusters, req, f.Awaits, func(_ *stream, r *dmtv1.Row) {
 		name := r.GetText()
@@ -143,12 +143,7 @@ func (s *session) Names(ctx context.Context, f storage.Filter) (map[string][]str
 	defer s.mu.Unlock()
 
 	for _, name := range f.Names {
-		notes := read.notesOn(name)
-		exclusions, err := parts.ExclusionsFromProto(notes.GetExclusions())
-		if err != nil {
-			return nil, err
-		}
-		s.notes[name], s.exclusions[name] = notes, exclusions
+		s.notes[name] = read.notesOn(name)
 	}
 	if len(read.omittedNames()) == 0 { // the next caller may need them
 		s.names[key] = names
@@ -218,10 +213,24 @@ func keptFromOfNotes(n *dmtv1.NameNotes) int64 {
 }
 
 // Exclusions needs a call of Names with the name, which PromQL makes to resolve a selector.
-func (s *session) Exclusions(name string) []storage.Quarantine {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.exclusions[name]
+func (s *session) Exclusions(_ context.Context, name string) ([]storage.Ruling, error) {
+	return parts.ExclusionsFromProto(s.knownNotes(name).GetExclusions()...)
+}
+
+func (s *session) EachDelete(ctx context.Context, name string, span window.Span, visit func(storage.Deletion)) error {
+	var decodeErr error
+	req := &dmtv1.ReadRequest{Kind: dmtv1.ReadRequest_NAMES, Deletes: true}
+	err := s.list(ctx, storage.Filter{Names: []string{name}, Span: span}, req, func(_ *stream, r *dmtv1.Row) {
+		if r.GetDelete() == nil || decodeErr != nil {
+			return
+		}
+
+		var list []storage.Ruling
+		if list, decodeErr = parts.ExclusionsFromProto(r.GetDelete()); decodeErr == nil {
+			visit(list[0].Deletion)
+		}
+	})
+	return cmp.Or(err, decodeErr)
 }
 
 func (s *session) LabelNames(ctx context.Context, f storage.Filter) ([]string, error) {

@@ -160,8 +160,8 @@ func filterFromProto(ctx context.Context, m *dmtv1.SeriesFilter) (storage.Filter
 	return f, conditions, nil
 }
 
-func exclusionToProto(q storage.Quarantine) *dmtv1.QuarantineInfo {
-	m := &dmtv1.QuarantineInfo{Metric: q.Metric, Nodes: q.Nodes, Release: q.Release}
+func exclusionToProto(q storage.Ruling) *dmtv1.QuarantineInfo {
+	m := &dmtv1.QuarantineInfo{Metric: q.Metric, Nodes: q.Nodes, Release: q.Release, Index: q.Index}
 	m.From, m.To = api.OpenSpanToProto(q.Span)
 	if len(q.MetricWords)+len(q.NodeWords) > 0 {
 		m.HiddenWords = q.NodeWords.Append(q.MetricWords.Append(nil))
@@ -170,7 +170,7 @@ func exclusionToProto(q storage.Quarantine) *dmtv1.QuarantineInfo {
 }
 
 // ExclusionsFromProto converts the quarantines and recorded deletes of a name.
-func ExclusionsFromProto(messages []*dmtv1.QuarantineInfo) (list []storage.Quarantine, _ error) {
+func ExclusionsFromProto(messages ...*dmtv1.QuarantineInfo) (list []storage.Ruling, _ error) {
 	for _, m := range messages {
 		d := storage.Deletion{Metric: m.GetMetric(), Nodes: m.GetNodes(), Span: api.OpenSpanFromProto(m.GetFrom(), m.GetTo())}
 
@@ -183,7 +183,7 @@ func ExclusionsFromProto(messages []*dmtv1.QuarantineInfo) (list []storage.Quara
 				return nil, fmt.Errorf("decode the hidden words of the delete of %s: %w", d.Metric, err)
 			}
 		}
-		list = append(list, storage.Quarantine{Deletion: d, Release: m.GetRelease()})
+		list = append(list, storage.Ruling{Quarantine: storage.Quarantine{Deletion: d, Release: m.GetRelease()}, Index: m.GetIndex()})
 	}
 	return list, nil
 }

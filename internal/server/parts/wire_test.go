@@ -38,27 +38,26 @@ func TestFilterToProto_RejectsCallbacks(t *testing.T) {
 // A gateway must recognise the series that an erased pattern has deleted, or it would take them from the upstream.
 func TestExclusionsFromProto_KeepsTheEffectOfAnErasedPattern(t *testing.T) {
 	original := storage.Deletion{Metric: `lat{user=~"secret-.*"}`, Nodes: []string{"web-*"}, Span: window.Span{From: 60, To: window.MaxTime}}
-	hidden := original.Hide(func(text string) string { return text })
+	hidden := original.Hide()
 	sent := []*dmtv1.QuarantineInfo{
-		exclusionToProto(storage.Quarantine{Deletion: hidden}),
-		exclusionToProto(storage.Quarantine{Deletion: original, Release: true}),
+		exclusionToProto(storage.Ruling{Quarantine: storage.Quarantine{Deletion: hidden}, Index: 7}),
+		exclusionToProto(storage.Ruling{Quarantine: storage.Quarantine{Deletion: original, Release: true}}),
 	}
 
-	received, err := ExclusionsFromProto(sent)
-	if err != nil || len(received) != 2 || received[0].Release || !received[1].Release {
+	received, err := ExclusionsFromProto(sent...)
+	if err != nil || len(received) != 2 || received[0].Release || received[0].Index != 7 || !received[1].Release {
 		t.Fatalf("ExclusionsFromProto = %v, %v, want a delete and a release", received, err)
 	}
 
-	texts := make(erasure.Dictionary)
-	texts.Add("secret-1", "web-1")
-	for _, q := range received {
-		if got := q.Reveal(texts); !got.Equal(original) {
-			t.Errorf("%v is revealed as %v, want %v", q.Deletion, got, original)
-		}
+	filter := storage.DeleteFilter{Texts: make(erasure.Dictionary)}
+	filter.Texts.Add("lat", "user", "secret-1", "web-1")
+	filter.Add(received[0].Deletion)
+	if got := filter.Reveal(); len(got) != 1 || !got[0].Equal(original) {
+		t.Errorf("%v is revealed as %v, want %v", received[0].Deletion, got, original)
 	}
 
 	sent[0].HiddenWords = append(sent[0].GetHiddenWords(), 0)
-	if received, err := ExclusionsFromProto(sent); err == nil {
+	if received, err := ExclusionsFromProto(sent...); err == nil {
 		t.Errorf("ExclusionsFromProto of corrupt words = %v, want an error", received)
 	}
 }

@@ -328,7 +328,12 @@ type sourceWithExclusions struct {
 func (s sourceWithExclusions) Names(ctx context.Context, f storage.Filter) (map[string][]string, error) {
 	names, err := s.Source.Names(ctx, f)
 	for _, name := range f.Names {
-		if err == nil && len(names) == 0 && s.coverage.HasExclusions(name) {
+		if err != nil || len(names) > 0 {
+			break
+		}
+
+		var isExcluded bool
+		if isExcluded, err = s.coverage.HasExclusions(ctx, name); isExcluded {
 			names[name] = nil
 		}
 	}

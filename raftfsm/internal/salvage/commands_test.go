@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // A delete with hashes is listed with the names of the cluster's series. It never has a hash, or selects more.
@@ -14,17 +15,19 @@ func TestLostDelete_HasNoHash(t *testing.T) {
 	f := func(want, selector string, nodes ...string) {
 		t.Helper()
 		d := storage.Deletion{Metric: selector, Nodes: nodes, Span: allOfM.Span}
-		suspect, err := newDeleteSuspect(d.Hide(func(text string) string { return text }))
+		suspects := newDeleteSuspects()
+		suspects.add(d.Hide())
+		suspects.noteSeries(seriesKey{`m{user="spared"}`, "n"}, window.Span{})
+		for _, key := range []seriesKey{{`m{user="a"}`, "a"}, {`m{user="a"}`, "n"}, {`m{user="cat"}`, "web-1"}} {
+			suspects.noteSeries(key, allOfM.Span)
+		}
+		lost, err := suspects.lost()
 		if err != nil {
 			t.Fatal(err)
 		}
 
-		suspects := deleteSuspects{suspect}
-		for _, key := range []seriesKey{{`m{user="a"}`, "a"}, {`m{user="a"}`, "n"}, {`m{user="cat"}`, "web-1"}} {
-			suspects.noteSurplus(key, allOfM.Span)
-		}
 		got := ""
-		for _, e := range suspects.lost() {
+		for _, e := range lost {
 			got += fmt.Sprint(e.Deletion.Metric, e.Deletion.Nodes)
 			if e.Deletion.HasHashes() {
 				t.Errorf("the lost delete %v has a hash", e.Deletion)
@@ -37,12 +40,14 @@ func TestLostDelete_HasNoHash(t *testing.T) {
 
 	f(`m{user="a",*}[]`, `m{user="`+a+`",*}`)
 	f(``, `m{user="`+b+`",*}`)
-	f(`m{user="cat"}[]`, `m{user!="`+a+`"}`)
+	f(`m{user!="a"}[]`, `m{user!="`+a+`"}`)
+	f(`m{user!="spared"}[]`, `m{user!="spared"}`)
+	f(`m{user="a"}[]m{user="cat"}[]`, `m{user!="`+b+`"}`)
 	f(`m{*}[a]`, `m{*}`, a, b)
 
 	f(`m{user=~"cat.*"}[web-*]`, `m{user=~"cat.*"}`, "web-*")
 	f(``, `m{user=~"dog.*"}`)
 	f(``, `m{*}`, "job-*")
 	f(`m{user="cat"}[]`, `m{user!~"a|dog"}`)
-	f(`m{*}[web-1]`, `m{*}`, "job-*", "web-*")
+	f(`m{*}[web-*]`, `m{*}`, "job-*", "web-*")
 }

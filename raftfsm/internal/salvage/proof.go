@@ -74,7 +74,7 @@ func (s *Salvage) Prove(ctx context.Context, backup, tempDir string, progress fu
 		rows: make(map[seriesKey]*rowPair), lacking: make(valueCountsBySeries), unproven: make(valueCountsBySeries),
 		explained: make(map[seriesKey]uint64),
 	}
-	if c.deletes, err = findUnrecordedDeletes(own, cluster); err == nil {
+	if c.deletes, err = findUnrecordedDeletes(ctx, own, cluster); err == nil {
 		err = c.run(ctx, own, cluster)
 	}
 	if err == nil {
@@ -85,8 +85,9 @@ func (s *Salvage) Prove(ctx context.Context, backup, tempDir string, progress fu
 	}
 
 	p.Lacking, p.Unproven = c.lacking.sortedList(s.baseWidth()), c.unproven.sortedList(s.baseWidth())
-	p.Commands = append(c.deletes.lost(), p.Commands...)
-	return p, nil
+	deletes, err := c.deletes.lost()
+	p.Commands = append(deletes, p.Commands...)
+	return p, err
 }
 
 // expireUntilNow drops the values that the member's own retention would have dropped by now. The
@@ -145,7 +146,7 @@ const (
 // rowComparison holds the state of one call to Prove.
 type rowComparison struct {
 	salvage   *Salvage
-	deletes   deleteSuspects
+	deletes   *deleteSuspects
 	progress  func(rows uint64)
 	merger    *sketch.Accumulator
 	precision int
@@ -239,11 +240,12 @@ func (c *rowComparison) judgeRows(span window.Span) error {
 	s := c.salvage
 
 	for key, pair := range c.rows {
+		c.deletes.noteSeries(key, window.Span{})
 		if bytes.Equal(pair[inDirectory], pair[inCluster]) {
 			continue
 		}
 		if pair[inDirectory] == nil {
-			c.deletes.noteSurplus(key, span)
+			c.deletes.noteSeries(key, span)
 			continue
 		}
 
@@ -256,7 +258,7 @@ func (c *rowComparison) judgeRows(span window.Span) error {
 			return fmt.Errorf("decode %s of node %s: %w", key.metric, key.node, err)
 		}
 		if cluster.Count() > own.Count() {
-			c.deletes.noteSurplus(key, span)
+			c.deletes.noteSeries(key, span)
 		}
 
 		switch lacking := countLacking(own, cluster); {

@@ -29,6 +29,8 @@ const (
 	TableLayouts = "layouts"
 	// log index -> a record of the pending list. The table exists only while it has rows.
 	TablePending = "pending"
+	// hash of a metric name, and serial -> a past delete. The table exists only while it has rows.
+	TableDeletes = "deletes"
 	PrefixNodes  = "nodes/"
 	PrefixFleet  = "fleet/"
 

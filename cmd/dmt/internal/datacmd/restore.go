@@ -190,6 +190,7 @@ var lossExplanations = map[storage.LossKind]string{
 	storage.LossOfName:          "the values remain under the substitute names lost_metric_N or lost-node-N",
 	storage.LossOfLiveness:      "some idle series may appear absent in past results",
 	storage.LossOfGaps:          "past rates may show a spike after a sender's outage",
+	storage.LossOfDeletes:       "some deletes are forgotten, so their values may return with an import or from an upstream Prometheus",
 	storage.LossOfCheckpoints:   "the next point of each OpenTelemetry or Prometheus stream is only a baseline",
 	storage.LossOfPending:       "the latest scrape of some classic histograms is missing; their next scrape, if any, brings its values",
 	storage.LossOfDeduplication: "some clients' earlier batches are rejected; a retry of an earlier AddValues call may count twice",

@@ -729,7 +729,11 @@ type ReadRequest struct {
 	Expired bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
 	// If present, a listing waits only for the deletes and quarantines of these names, and reports the others in
 	// ReadHead.omitted.
-	AwaitedNames  *Texts `protobuf:"bytes,17,opt,name=awaited_names,json=awaitedNames,proto3" json:"awaited_names,omitempty"`
+	AwaitedNames *Texts `protobuf:"bytes,17,opt,name=awaited_names,json=awaitedNames,proto3" json:"awaited_names,omitempty"`
+	// With NAMES, asks for only the newest delete in NameNotes.exclusions. A member of 0.11.0 ignores it.
+	NewestDelete bool `protobuf:"varint,18,opt,name=newest_delete,json=newestDelete,proto3" json:"newest_delete,omitempty"`
+	// With NAMES, asks for DB.EachDelete instead. A member of 0.11.0 ignores it.
+	Deletes       bool `protobuf:"varint,19,opt,name=deletes,proto3" json:"deletes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -881,6 +885,20 @@ func (x *ReadRequest) GetAwaitedNames() *Texts {
 		return x.AwaitedNames
 	}
 	return nil
+}
+
+func (x *ReadRequest) GetNewestDelete() bool {
+	if x != nil {
+		return x.NewestDelete
+	}
+	return false
+}
+
+func (x *ReadRequest) GetDeletes() bool {
+	if x != nil {
+		return x.Deletes
+	}
+	return false
 }
 
 type SeriesFilter struct {
@@ -1547,7 +1565,8 @@ type Row struct {
 	LacksUnit bool `protobuf:"varint,15,opt,name=lacks_unit,json=lacksUnit,proto3" json:"lacks_unit,omitempty"`
 	Expired   bool `protobuf:"varint,16,opt,name=expired,proto3" json:"expired,omitempty"`
 	// A window.WeekPart, in a query by weekday or hour.
-	WeekPart      uint32 `protobuf:"varint,17,opt,name=week_part,json=weekPart,proto3" json:"week_part,omitempty"`
+	WeekPart      uint32          `protobuf:"varint,17,opt,name=week_part,json=weekPart,proto3" json:"week_part,omitempty"`
+	Delete        *QuarantineInfo `protobuf:"bytes,18,opt,name=delete,proto3" json:"delete,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1699,6 +1718,13 @@ func (x *Row) GetWeekPart() uint32 {
 		return x.WeekPart
 	}
 	return 0
+}
+
+func (x *Row) GetDelete() *QuarantineInfo {
+	if x != nil {
+		return x.Delete
+	}
+	return nil
 }
 
 // Arrivals is federation.Arrivals.
@@ -2041,7 +2067,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\x04wide\x18\x03 \x03(\v2\x10.dmt.v1.WideSpanR\x04wide\"I\n" +
 	"\bWideSpan\x12$\n" +
 	"\x04span\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x04span\x12\x17\n" +
-	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\x8a\a\n" +
+	"\awidth_s\x18\x02 \x01(\x03R\x06widthS\"\xc9\a\n" +
 	"\vReadRequest\x12,\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x18.dmt.v1.ReadRequest.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -2061,7 +2087,9 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\barrivals\x18\x0e \x01(\bR\barrivals\x12#\n" +
 	"\rinfers_cycles\x18\x0f \x01(\bR\finfersCycles\x12\x18\n" +
 	"\aexpired\x18\x10 \x01(\bR\aexpired\x122\n" +
-	"\rawaited_names\x18\x11 \x01(\v2\r.dmt.v1.TextsR\fawaitedNames\"\xa9\x02\n" +
+	"\rawaited_names\x18\x11 \x01(\v2\r.dmt.v1.TextsR\fawaitedNames\x12#\n" +
+	"\rnewest_delete\x18\x12 \x01(\bR\fnewestDelete\x12\x18\n" +
+	"\adeletes\x18\x13 \x01(\bR\adeletes\"\xa9\x02\n" +
 	"\x04Kind\x12\x14\n" +
 	"\x10KIND_UNSPECIFIED\x10\x00\x12\f\n" +
 	"\bPARTIALS\x10\x01\x12\f\n" +
@@ -2148,7 +2176,7 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\rAlignedWindow\x12&\n" +
 	"\x05outer\x18\x01 \x01(\v2\x10.dmt.v1.TimeSpanR\x05outer\x12&\n" +
 	"\x05inner\x18\x02 \x01(\v2\x10.dmt.v1.TimeSpanR\x05inner\x12\x18\n" +
-	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xbe\x03\n" +
+	"\aexpired\x18\x03 \x01(\bR\aexpired\"\xee\x03\n" +
 	"\x03Row\x12\x12\n" +
 	"\x04text\x18\x01 \x01(\tR\x04text\x12\x16\n" +
 	"\x06labels\x18\x02 \x03(\tR\x06labels\x12\x12\n" +
@@ -2169,7 +2197,8 @@ const file_dmt_v1_federation_proto_rawDesc = "" +
 	"\n" +
 	"lacks_unit\x18\x0f \x01(\bR\tlacksUnit\x12\x18\n" +
 	"\aexpired\x18\x10 \x01(\bR\aexpired\x12\x1b\n" +
-	"\tweek_part\x18\x11 \x01(\rR\bweekPart\">\n" +
+	"\tweek_part\x18\x11 \x01(\rR\bweekPart\x12.\n" +
+	"\x06delete\x18\x12 \x01(\v2\x16.dmt.v1.QuarantineInfoR\x06delete\">\n" +
 	"\bArrivals\x12\x14\n" +
 	"\x05until\x18\x01 \x01(\x12R\x05untilJ\x04\b\x02\x10\x03J\x04\b\x03\x10\x04R\x06originR\bcycles_s\"\x96\x01\n" +
 	"\aReadEnd\x12#\n" +
@@ -2282,22 +2311,23 @@ var file_dmt_v1_federation_proto_depIdxs = []int32{
 	7,  // 32: dmt.v1.AlignedWindow.inner:type_name -> dmt.v1.TimeSpan
 	7,  // 33: dmt.v1.Row.live:type_name -> dmt.v1.TimeSpan
 	19, // 34: dmt.v1.Row.arrivals:type_name -> dmt.v1.Arrivals
-	21, // 35: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
-	7,  // 36: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
-	18, // 37: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
-	27, // 38: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
-	22, // 39: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
-	2,  // 40: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
-	4,  // 41: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
-	10, // 42: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
-	3,  // 43: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
-	5,  // 44: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
-	15, // 45: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
-	43, // [43:46] is the sub-list for method output_type
-	40, // [40:43] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	27, // 35: dmt.v1.Row.delete:type_name -> dmt.v1.QuarantineInfo
+	21, // 36: dmt.v1.ReadEnd.absence:type_name -> dmt.v1.Absence
+	7,  // 37: dmt.v1.Absence.before:type_name -> dmt.v1.TimeSpan
+	18, // 38: dmt.v1.Absence.silent:type_name -> dmt.v1.Row
+	27, // 39: dmt.v1.NameNotes.exclusions:type_name -> dmt.v1.QuarantineInfo
+	22, // 40: dmt.v1.ReadHead.NotesEntry.value:type_name -> dmt.v1.NameNotes
+	2,  // 41: dmt.v1.Federation.Identify:input_type -> dmt.v1.IdentifyRequest
+	4,  // 42: dmt.v1.Federation.Begin:input_type -> dmt.v1.BeginRequest
+	10, // 43: dmt.v1.Federation.Read:input_type -> dmt.v1.ReadRequest
+	3,  // 44: dmt.v1.Federation.Identify:output_type -> dmt.v1.IdentifyResponse
+	5,  // 45: dmt.v1.Federation.Begin:output_type -> dmt.v1.BeginResponse
+	15, // 46: dmt.v1.Federation.Read:output_type -> dmt.v1.ReadResponse
+	44, // [44:47] is the sub-list for method output_type
+	41, // [41:44] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_federation_proto_init() }

@@ -83,7 +83,7 @@ type entryKey struct {
 
 type entry struct {
 	survey     *survey // the last success, or nil
-	exclusions []storage.Quarantine
+	exclusions []storage.Ruling
 	keptFrom   int64 // dmt's retention cutoff when the entry was created
 	sizeBytes  int
 	usedAt     time.Time
@@ -141,10 +141,14 @@ func (c *Cache) Close() {
 // surveysFor returns the surveys that reach back to the requested time, finest first. The list ends
 // before the first one that is unavailable. The error is that of a failed or unfinished attempt.
 func (c *Cache) surveysFor(ctx context.Context, req Request) (surveys []*survey, err error) {
+	exclusions, err := c.store.Exclusions(ctx, req.Stored)
+	if err != nil {
+		return nil, err
+	}
+
 	ctx, cancel := withShareOfDeadline(ctx)
 	defer cancel()
 
-	exclusions := c.store.Exclusions(req.Stored)
 	keptFrom := c.store.KeptFromOf(req.Stored)
 	for _, l := range levels {
 		e, done, wait := c.refresh(entryKey{req.Name, l}, req, exclusions, keptFrom)
@@ -184,7 +188,7 @@ func withShareOfDeadline(ctx context.Context) (context.Context, context.CancelFu
 func (c *Cache) refresh(
 	key entryKey,
 	req Request,
-	exclusions []storage.Quarantine,
+	exclusions []storage.Ruling,
 	keptFrom int64,
 ) (e *entry, done <-chan struct{}, wait time.Duration) {
 	c.mu.Lock()

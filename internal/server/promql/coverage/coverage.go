@@ -34,7 +34,8 @@ type Store interface {
 	LiveGroups(ctx context.Context, f storage.Filter, groupBy []string, byNode bool) ([]storage.LiveGroup, error)
 	LiveUntil(ctx context.Context, f storage.Filter, since int64) (map[string]int64, error)
 	FirstValue(context.Context, storage.Filter) (int64, error)
-	Exclusions(name string) []storage.Quarantine
+	Exclusions(ctx context.Context, name string) ([]storage.Ruling, error)
+	EachDelete(ctx context.Context, name string, span window.Span, visit func(storage.Deletion)) error
 	KeptFromOf(name string) int64
 }
 
@@ -183,8 +184,9 @@ func OnTarget(conditions []storage.LabelCondition) []storage.LabelCondition {
 }
 
 // HasExclusions reports whether values of a stored name were deleted or quarantined.
-func (c *Cache) HasExclusions(name string) bool {
-	return len(c.store.Exclusions(name)) > 0
+func (c *Cache) HasExclusions(ctx context.Context, name string) (bool, error) {
+	list, err := c.store.Exclusions(ctx, name)
+	return len(list) > 0, err
 }
 
 // seriesBySpan lists series under spans of time. Many series share a span, as after an outage.

@@ -102,20 +102,22 @@ type surveyor struct {
 	configured   map[string]string // the upstream's external labels
 	isPrometheus bool              // the upstream skips the samples between the steps of a range query
 
-	scraped     map[string]*scrapedSeries // by labels
-	jobs        map[string]*job
-	stored      []storedSeries
-	ambiguous   []storedSeries // series that match an upstream series as well as its partner does
-	doubts      map[questionKey]*doubt
-	unproven    []storedSeries // own times that may be gaps which storage has closed
-	exclusions  []exclusion
-	storedNames []string // with the resource prefix
-	sharedNames []string // sorted names of the labels by which series are paired
+	scraped    map[string]*scrapedSeries // by labels
+	jobs       map[string]*job
+	stored     []storedSeries
+	ambiguous  []storedSeries // series that match an upstream series as well as its partner does
+	doubts     map[questionKey]*doubt
+	unproven   []storedSeries // own times that may be gaps which storage has closed
+	exclusions []exclusion
+	// exclusionsByKey has their positions, by exclusion.keys.
+	exclusionsByKey map[string][]int
+	storedNames     []string // with the resource prefix
+	sharedNames     []string // sorted names of the labels by which series are paired
 }
 
 func (c *Cache) takeSurvey(
 	key entryKey,
-	exclusions []storage.Quarantine,
+	exclusions []storage.Ruling,
 	now time.Time,
 	byTarget bool,
 	answers map[questionKey]datedAnswer,
@@ -158,7 +160,7 @@ func (c *Cache) takeSurvey(
 		return nil, err
 	}
 
-	if err := s.compileExclusions(exclusions); err != nil {
+	if err := s.readExclusions(exclusions, span); err != nil {
 		return nil, err
 	}
 
@@ -175,7 +177,7 @@ func (c *Cache) takeSurvey(
 	}
 
 	// The series that were found meanwhile may reveal further names.
-	if err := s.compileExclusions(exclusions); err != nil {
+	if err := s.readExclusions(exclusions, span); err != nil {
 		return nil, err
 	}
 	s.compare(pairs)

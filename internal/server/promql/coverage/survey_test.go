@@ -28,8 +28,12 @@ func (oneSeries) LabelNames(context.Context, storage.Filter) ([]string, error) {
 func (oneSeries) FirstValue(context.Context, storage.Filter) (int64, error) {
 	return testSpan.From, nil
 }
-func (oneSeries) Exclusions(string) []storage.Quarantine { return nil }
-func (oneSeries) KeptFromOf(string) int64                { return window.MinTime }
+func (oneSeries) Exclusions(context.Context, string) ([]storage.Ruling, error) { return nil, nil }
+
+func (oneSeries) EachDelete(context.Context, string, window.Span, func(storage.Deletion)) error {
+	return nil
+}
+func (oneSeries) KeptFromOf(string) int64 { return window.MinTime }
 
 func (s oneSeries) LiveGroups(context.Context, storage.Filter, []string, bool) ([]storage.LiveGroup, error) {
 	return []storage.LiveGroup{{Node: s.node, Spans: []window.Span{testSpan}}}, nil

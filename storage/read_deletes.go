@@ -1,0 +1,130 @@
+package storage
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"slices"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// eachDeleteRow visits the stored records whose key has a prefix, in descending order of their keys.
+func eachDeleteRow(tx *bbolt.Tx, s *state, prefix []byte, visit func(*deleteRecord) error) error {
+	if s.deleteRowCount == 0 {
+		return nil
+	}
+	table := tx.Bucket([]byte(rows.TableDeletes))
+	if table == nil {
+		return newDamagedError(rows.TableDeletes, "all", rows.ErrNoTable)
+	}
+
+	cursor := table.Cursor()
+	key, _ := cursor.Seek(slices.Concat(prefix, bytes.Repeat([]byte{0xff}, 17)))
+	previous := cursor.Prev
+	if key == nil {
+		previous = cursor.Last
+	}
+
+	for key, value := previous(); key != nil && bytes.HasPrefix(key, prefix); key, value = cursor.Prev() {
+		var r deleteRecord
+		payload, err := rows.VerifyChecksum(rows.TableDeletes, key, value)
+		if err == nil {
+			r, err = parseDeleteRecord(key, payload)
+		}
+		if err != nil {
+			return newDamagedError(rows.TableDeletes, "key "+rows.KeyText(key), err)
+		}
+		if err := visit(&r); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// eachDelete visits the records of a metric name, newest first. For an empty name, it visits all in no order.
+func (v *view) eachDelete(ctx context.Context, name string, visit func(*deleteRecord) error) error {
+	var prefix []byte
+	if name != "" {
+		prefix = binary.BigEndian.AppendUint64(nil, erasure.Hash(name))
+	}
+
+	for _, r := range slices.Backward(slices.Concat(v.heads[0].deletes, v.heads[1].deletes)) {
+		if bytes.HasPrefix(r.key(), prefix) {
+			if err := visit(&r); err != nil {
+				return err
+			}
+		}
+	}
+
+	old := v.snapshotState.oldDeletes
+	for i, d := range slices.Backward(old) {
+		if name == "" || erasure.StandsFor(window.Metric(d.Metric).Name(), name) {
+			if err := visit(new(old.record(i))); err != nil {
+				return err
+			}
+		}
+	}
+	return eachDeleteRow(v.tx, &v.fileState, prefix, func(r *deleteRecord) error { return cmp.Or(visit(r), v.checkAborted(ctx)) })
+}
+
+// DeleteFilter collects the recorded deletes that may select a series of a reader, and reveals their texts. For a series
+// whose texts are all in the dictionary, the result is as good as the original deletes.
+type DeleteFilter struct {
+	Texts erasure.Dictionary
+	// IgnoresOtherLabels means that a series meets any condition on a label whose name is not in Texts.
+	IgnoresOtherLabels bool
+
+	deletes []Deletion
+}
+
+// Add takes a delete in the form of Deletion.Hide. It drops most of those that the reader does not need.
+func (f *DeleteFilter) Add(d Deletion) {
+	for label, value := range erasure.RequiredValues(d.Metric) {
+		if f.Texts.Lacks(value) && !(f.IgnoresOtherLabels && f.Texts.Lacks(label)) {
+			return
+		}
+	}
+	if dropNodes(&d, f.Texts.Lacks) {
+		f.deletes = append(f.deletes, d)
+	}
+}
+
+// dropNodes removes the patterns that match no node of the reader. It returns false if the delete then selects no node.
+func dropNodes(d *Deletion, matchesNone func(pattern string) bool) bool {
+	hasAllNodes := len(d.Nodes) == 0
+	d.Nodes = slices.DeleteFunc(slices.Clone(d.Nodes), matchesNone)
+	return hasAllNodes || len(d.Nodes) > 0
+}
+
+// Reveal returns the deletes in the order of Add. Only their selectors may still have tokens and hidden words.
+func (f *DeleteFilter) Reveal() (revealed []Deletion) {
+	var words erasure.Words
+	for _, d := range f.deletes {
+		words = append(append(words, d.MetricWords...), d.NodeWords...)
+	}
+	found := words.Find(f.Texts)
+
+	for _, d := range f.deletes {
+		d = d.replaceTexts(f.Texts.Reveal)
+		d.Metric, d.MetricWords = d.MetricWords.RevealInSelector(d.Metric, found)
+		d.Nodes, d.NodeWords = d.NodeWords.RevealInNodes(d.Nodes, found)
+
+		if dropNodes(&d, d.NodeWords.OccurIn) && !f.needsMissingWord(&d) {
+			d.NodeWords = nil
+			revealed = append(revealed, d)
+		}
+	}
+	return revealed
+}
+
+func (f *DeleteFilter) needsMissingWord(d *Deletion) bool {
+	return len(d.MetricWords) > 0 && slices.ContainsFunc(parseSelector(window.Metric(d.Metric)).Conditions(), func(c window.Condition) bool {
+		return d.MetricWords.AreNeededBy(c) && !(f.IgnoresOtherLabels && erasure.HasToken(c.Label()))
+	})
+}
