@@ -366,6 +366,17 @@ func TestErasure_KeepsALabelSetThatIsReportedRightAfterItsDelete(t *testing.T) {
 	db.wantSweep(ErasedNames{Kept: KeptNames{Written: 1}})
 }
 
+// To stop its sender and repeat the delete would not erase it.
+func TestErasure_KeepsAnIdleLabelSetThatWasLiveBeforeTheWindow(t *testing.T) {
+	db := newErasureDB(t)
+	for range 10 {
+		db.nowSecs += 60
+		db.report(`lat{code="500"}`, "web", false)
+	}
+	db.deleteLastMinute("lat{*}")
+	db.wantSweep(ErasedNames{Kept: KeptNames{LabelSetsWithValues: 1}})
+}
+
 // The archived record of a metric says when any of its series was live.
 func TestErasure_UpdatesTheLiveSpansOfAnArchivedMetric(t *testing.T) {
 	db := newErasureDB(t)

@@ -116,11 +116,8 @@ func (s *nameScanner) indexSelector(sel window.Selector) (*deletesOfSelector, er
 	}, "", rows.ShadowMark)
 }
 
-// isSeriesDeleted reports whether the deletes of a metric cover all the time in which a series was live, so that no result
-// outside their windows depends on it. A later span that has only an end marker does not count, because a stopped sender
-// leaves one.
-func (s *nameScanner) isSeriesDeleted(metric uint32, node string, spans []rows.LiveSpan) bool {
-	var deleted spanset.Set
+// findDeletedTime returns the time that the deletes have covered for a series.
+func (s *nameScanner) findDeletedTime(metric uint32, node string) (deleted spanset.Set) {
 	for _, d := range s.deletes[metric] {
 		for _, span := range d.byNode[node] {
 			deleted = spanset.Add(deleted, span)
@@ -131,7 +128,12 @@ func (s *nameScanner) isSeriesDeleted(metric uint32, node string, spans []rows.L
 			}
 		}
 	}
+	return deleted
+}
 
+// coversLiveSpans reports whether a series was live only in its deleted time, so that no other result depends on it. A
+// later span that has only an end marker does not count, because a stopped sender leaves one.
+func (s *nameScanner) coversLiveSpans(deleted spanset.Set, spans []rows.LiveSpan) bool {
 	return len(deleted) > 0 && !slices.ContainsFunc(spans, func(span rows.LiveSpan) bool {
 		isLaterEndMarker := span.First == span.Last && span.Signal == rows.SignalEnd && !span.Reported && span.First >= deleted[0].From
 		return !isLaterEndMarker && len(spanset.Subtract(spanset.Set{liveTimeOfSpan(span, s.cluster.Tiers.Base())}, deleted)) > 0
