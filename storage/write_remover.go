@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"cmp"
 	"maps"
 	"math"
@@ -22,6 +23,10 @@ type remover struct {
 	// One log entry can have a removal for each of 100,000 metrics, so no step may visit all of them.
 	positionByMetric map[uint32]int // see findPending; nil until it is called
 	finishedCount    int            // removals that this transaction has taken from the pending ones
+
+	// One removal can have a million nodes and thousands of buckets, so its set is decoded once.
+	decodedSet   []byte
+	decodedNodes rows.NodeSet
 }
 
 // findPending returns the index in pendingRemovals of the removal that changes a metric. There is at
@@ -368,17 +373,26 @@ func (rm *remover) applyRemovalToBucket(r *removal, m *metric, tier int, start i
 // still have rows. If the deleted span covers the bucket only partly, the rows are rebuilt from the
 // values outside that span.
 func (rm *remover) deleteNodeRows(r *removal, m *metric, tier int, start int64, inside bool, nodes []uint32) (left []uint32, changed bool, err error) {
-	for _, n := range nodes {
-		selected := r.selectsAllNodes()
-		if !selected {
-			if selected, err = rows.HasNumber(r.nodeSet, n); err != nil {
-				return nil, false, err
-			}
+	if !r.selectsAllNodes() && !bytes.Equal(rm.decodedSet, r.nodeSet) {
+		rm.decodedSet = r.nodeSet
+		rm.decodedNodes.Reset()
+		if err := rm.decodedNodes.Union(r.nodeSet, rm.newState.nodeCount); err != nil {
+			return nil, false, err
 		}
-		if !selected {
+	}
+
+	var remaining []finerBucket
+	for _, n := range nodes {
+		if !r.selectsAllNodes() && !rm.decodedNodes.Has(n) {
 			left = append(left, n)
 			continue
 		}
+		if !inside && !changed {
+			if remaining, err = rm.listRemainingBuckets(r, m, tier, start); err != nil {
+				return nil, false, err
+			}
+		}
+
 		changed = true
 		key := rows.Key{Start: start, Metric: m.number, Node: n}
 		row, err := rm.nodeRow(tier, m, n, start)
@@ -388,11 +402,17 @@ func (rm *remover) deleteNodeRows(r *removal, m *metric, tier int, start int64, 
 		if err := rm.bufferMovedRow(r, tier, start, n, row); err != nil {
 			return nil, false, rm.rowError(tier, m, n, start, err)
 		}
+
 		var outside [][]byte
-		if !inside {
-			if outside, err = rm.remainingFinerRows(r, m, tier, start, n); err != nil {
+		for _, b := range remaining {
+			if _, ok := slices.BinarySearch(b.remainingNodes, n); !ok {
+				continue
+			}
+			finerRow, err := rm.nodeRow(tier-1, m, n, b.start)
+			if err != nil {
 				return nil, false, err
 			}
+			outside = append(outside, finerRow)
 		}
 		if len(outside) == 0 {
 			rm.nodeRows(tier).Delete(key)
@@ -408,24 +428,18 @@ func (rm *remover) deleteNodeRows(r *removal, m *metric, tier int, start int64, 
 	return left, changed, rm.writer.Err
 }
 
-// remainingFinerRows returns the sketches from which a node's row in a partly deleted bucket is
-// rebuilt. These are the node's rows in the next finer tier, except the rows entirely inside the
-// deleted span.
-func (rm *remover) remainingFinerRows(r *removal, m *metric, tier int, start int64, node uint32) (sketches [][]byte, err error) {
+// listRemainingBuckets returns the finer buckets from which the node rows of a partly deleted bucket are rebuilt.
+func (rm *remover) listRemainingBuckets(r *removal, m *metric, tier int, start int64) (remaining []finerBucket, err error) {
 	w, finer := rm.tiers[tier].Width, rm.tiers[tier-1].Width
 	span := window.Span{From: start, To: start + int64(w)}
 	err = rm.eachFleetRow(m, tier-1, span, func(row rows.FleetRowAt, nodes []uint32) error {
-		if _, ok := seekInSortedSet(nodes, node); !ok {
-			return nil
-		}
-		value, err := rm.nodeRow(tier-1, m, node, row.Start)
 		// Skip finer buckets inside the span: their rows may not have been deleted yet.
-		if err == nil && (r.span.From > row.Start || row.Start+int64(finer) > r.span.To) {
-			sketches = append(sketches, value)
+		if r.span.From > row.Start || row.Start+int64(finer) > r.span.To {
+			remaining = append(remaining, finerBucket{start: row.Start, remainingNodes: slices.Clone(nodes)})
 		}
-		return err
+		return nil
 	})
-	return sketches, err
+	return remaining, err
 }
 
 // mergeNodeRows sets rm.fleetSketch to the merge of the rows of some nodes in a bucket.

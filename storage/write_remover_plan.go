@@ -285,10 +285,14 @@ func (p *removalPlanner) putSeries(node uint32, c *rows.Counters) error {
 // It searches the retained fleet rows, so the result is only as precise as their buckets.
 func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) error {
 	span, base := p.removal.span, int64(p.tiers.Base())
-	firsts, lasts := make(map[uint32]bool), make(map[uint32]bool)
+	firsts, lasts := new(rows.NodeSet), new(rows.NodeSet)
 	for n, c := range left {
-		firsts[n] = c.Count > 0 && span.Contains(c.First)
-		lasts[n] = c.Count > 0 && span.Contains(c.Last)
+		if c.Count > 0 && span.Contains(c.First) {
+			firsts.Add(n)
+		}
+		if c.Count > 0 && span.Contains(c.Last) {
+			lasts.Add(n)
+		}
 	}
 	shown := &finestTierFinder{tiers: p.tiers, cutoffs: p.removal.cutoffs.fleetRows, lowResolutionSpans: p.metricRecord.LowResolutionSpans}
 	spans := shown.tierSpans()
@@ -307,10 +311,10 @@ func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 	for n, c := range left {
 		// The series' remaining values have all expired, so assume the latest time that they can
 		// have.
-		if lasts[n] {
+		if lasts.Has(n) {
 			c.Last = max(c.First, min(span.From, p.removal.cutoffs.fleetRows[len(p.tiers)-1])-base)
 		}
-		if firsts[n] {
+		if firsts.Has(n) {
 			c.First = c.Last
 		}
 		c.First = min(c.First, c.Last)
@@ -319,23 +323,15 @@ func (p *removalPlanner) updateSeriesBounds(left map[uint32]*rows.Counters) erro
 }
 
 // findNearestBuckets searches a span for the first bucket of each wanted node. If back is true, it
-// searches for the last bucket instead. For each hit it calls the found callback, and sets
-// want[node] to false.
-func (p *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
-	var nodes []uint32
-	for n, wanted := range want {
-		if wanted {
-			nodes = append(nodes, n)
-		}
-	}
-	slices.Sort(nodes)
+// searches for the last bucket instead. For each hit it calls the found callback, and removes the node from wanted.
+func (p *removalPlanner) findNearestBuckets(wanted *rows.NodeSet, spans []tierSpan, span window.Span, back bool, found func(uint32, window.Bucket)) error {
 	if back {
 		slices.Reverse(spans)
 		defer slices.Reverse(spans)
 	}
 	for _, c := range spans {
 		in := window.Span{From: max(c.span.From, span.From), To: min(c.span.To, span.To)}
-		if len(nodes) == 0 || in.From >= in.To {
+		if wanted.Count == 0 || in.From >= in.To {
 			continue
 		}
 		w := p.tiers[c.tier].Width
@@ -345,21 +341,23 @@ func (p *removalPlanner) findNearestBuckets(want map[uint32]bool, spans []tierSp
 			read = p.fleetTable(c.tier).RowsBackward
 		}
 		for row, err := range read(p.removal.metric, p.metricRecord.Ends[c.tier].Clip(in)) {
-			nodes = slices.DeleteFunc(nodes, func(n uint32) bool {
-				if err != nil {
-					return false
-				}
-				var ok bool
-				if ok, err = rows.HasNumber(row.Set, n); ok {
-					want[n] = false
-					found(n, w.Bucket(row.Start))
-				}
-				return ok
-			})
+			p.nodeSet.Reset()
+			if err == nil {
+				err = p.nodeSet.Union(row.Set, p.newState.nodeCount)
+			}
 			if err != nil {
 				return p.rowError(c.tier, p.metric, fleetRowNodeNumber, row.Start, err)
 			}
-			if len(nodes) == 0 {
+
+			// Either set may be large, so a row must cost no more than its own size.
+			for i, word := range p.nodeSet.Words() {
+				for bit := range rows.SetBits(word & wanted.Word(i)) {
+					n := 64*i + uint32(bit)
+					wanted.Remove(n)
+					found(n, w.Bucket(row.Start))
+				}
+			}
+			if wanted.Count == 0 {
 				return nil
 			}
 		}
