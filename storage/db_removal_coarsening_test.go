@@ -139,3 +139,78 @@ func TestRemovalChecks_ReadFewArchivedRecords(t *testing.T) {
 		t.Errorf("the checks allocate %.0f times for %d label sets, want at most 4 times for each", allocations, labelSets)
 	}
 }
+
+// placedValue is a value in the model of TestFindCoarsening_MissesNoLoss.
+type placedValue struct {
+	metric, node  string
+	at            int64
+	isQuarantined bool
+}
+
+// findFinestTier returns the tier of the finest fleet row that has a value.
+func (p placedValue) findFinestTier(t *testing.T, db *DB) (tier int) {
+	t.Helper()
+	v, err := db.openSelectorView(ctx, parseSelector(window.Metric(p.metric)), p.isQuarantined)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer v.close()
+
+	err = v.eachOutline(allTime, func(o metricOutline) error {
+		spans, err := o.lowResolutionSpans()
+		tier = v.newRowGrid(fleetRows, spans).finestTier(p.at)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return tier
+}
+
+// If a command leaves any visible or quarantined value in a wider bucket, FindCoarsening has reported its time.
+func TestFindCoarsening_MissesNoLoss(t *testing.T) {
+	t.Parallel()
+	r := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	for round := range 60 {
+		// The values that arrive in a quarantine have fine buckets there.
+		db := newLateDB(t)
+		db.apply(quarantine(0, 0, false, `m{i=~"0|1"}`, allTime, "n[01]"))
+		var values []placedValue
+		for range 2 + r.IntN(14) {
+			labelSet, node, at := r.IntN(3), r.IntN(3), coarseningClock-10-r.Int64N(24)*310
+			p := placedValue{fmt.Sprintf(`m{i="%d"}`, labelSet), fmt.Sprint("n", node), epoch.Unix() + at, labelSet < 2 && node < 2}
+			db.ingest(coarseningClock, p.metric, p.node, at)
+			values = append(values, p)
+		}
+		mustFlush(t, db.DB)
+
+		for range 6 {
+			e := drawRemoval(r)
+			predicted := mustFindCoarsening(t, db.DB, e)
+			run := newRemovalRun(newRemovalCommand(e), nil)
+			isTaken := func(p placedValue) bool {
+				return run.selector.Match(window.Metric(p.metric)) && run.nodes.Match(p.node) && run.Span.Contains(p.at)
+			}
+			if run.kind == removalDelete {
+				values = slices.DeleteFunc(values, isTaken)
+			}
+			var tiers []int
+			for _, p := range values {
+				tiers = append(tiers, p.findFinestTier(t, db.DB))
+			}
+
+			db.apply(e)
+			mustFlush(t, db.DB)
+			for i := range values {
+				p := &values[i]
+				if isTaken(*p) {
+					p.isQuarantined = run.kind == removalQuarantine
+				}
+				isPredicted := slices.ContainsFunc(predicted, func(l LostResolution) bool { return l.Span.Contains(p.at) })
+				if p.findFinestTier(t, db.DB) > tiers[i] && !isPredicted {
+					t.Fatalf("round %d: %+v %+v coarsens %+v, but FindCoarsening = %v", round, e.Deletion, e.Quarantine, *p, predicted)
+				}
+			}
+		}
+	}
+}
