@@ -53,20 +53,36 @@ func (n *Node) alignDeleteSpan(ctx context.Context, d *storage.Deletion, request
 	return nil
 }
 
-// checkCoarsening returns the spans in which an aligned command lowers the resolution of other values. If it may not,
-// the error's Limit is the earliest start that avoids the loss.
+// checkCoarsening returns the spans in which an aligned command lowers the resolution of values that remain. If it may not,
+// the error's Limit is the earliest start that avoids the loss, or empty if the window ends by then.
 func (n *Node) checkCoarsening(ctx context.Context, o removalCommand) ([]storage.LostResolution, error) {
 	lost, err := n.db.FindCoarsening(ctx, o.entry)
 	if err != nil || len(lost) == 0 || o.allowCoarsening {
 		return lost, err
 	}
 
-	oldest, end := lost[0], window.FormatTime(lost[len(lost)-1].Span.To)
-	return nil, &window.InputError{
-		Field: "allow_coarsening", Reason: window.ReasonCoarsens, Limit: end,
-		Message: fmt.Sprintf("is required, because from %s to %s the history of all nodes would permanently keep only buckets of up to %s. "+
-			"Without it, only later values can be %s: start the window after that span", window.FormatTime(oldest.Span.From), end, oldest.Width, o.selector.kind),
+	oldest, end := lost[0], lost[len(lost)-1].Span.To
+	e := &window.InputError{
+		Field: "allow_coarsening", Reason: window.ReasonCoarsens,
+		Message: fmt.Sprintf("is required, because from %s to %s the history of all nodes would permanently keep only buckets of up to %s",
+			window.FormatTime(oldest.Span.From), window.FormatTime(end), oldest.Width),
 	}
+
+	d := o.entry.Deletion
+	if o.entry.Kind == storage.KindQuarantine {
+		d = &o.entry.Quarantine.Deletion
+	}
+
+	// A start must not split a bucket of coarse values either.
+	last, err := n.db.DeletableOf(d.Metric, window.Span{From: end - 1, To: end})
+	if err != nil {
+		return nil, err
+	}
+	if start := max(end, last.To); start < d.Span.To {
+		e.Limit = window.FormatTime(start)
+		e.Message += fmt.Sprintf(". Without it, only later values can be %s: start the window at %s or later", o.selector.kind, e.Limit)
+	}
+	return nil, e
 }
 
 // notAlignedError returns the error for an unaligned span. It names the aligned span that would be
@@ -80,7 +96,16 @@ func (o *removalCommand) notAlignedError(requested, aligned window.Span) error {
 	case requested.From == aligned.From || requested.From == window.MinTime:
 		e.Field = "to"
 	}
-	e.Limit = window.FormatTime(aligned.From) + " to " + window.FormatTime(min(aligned.To, window.MaxTime-1))
+
+	// An open end has no time that would be accepted in its place.
+	switch from, to := window.FormatTime(aligned.From), window.FormatTime(aligned.To); {
+	case aligned.To == window.MaxTime:
+		e.Limit = "from " + from + " on"
+	case aligned.From == window.MinTime:
+		e.Limit = "up to " + to
+	default:
+		e.Limit = from + " to " + to
+	}
 	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + string(o.selector.kind)
 	return e
 }

@@ -57,8 +57,16 @@ func TestRemoval_RejectsAnExceptionThatSparesNothing(t *testing.T) {
 		plan(`env!~"prod|stagign"`, "*", `\"stagign\"`)
 		plan(`env!="prod"`, "*", `would not spare the label sets with environment=`)
 		plan(`env!~"prod|staging",environment!="prod"`, "*", `"lost"`)
-		plan(`service="demo",env!="prod"`, "*", `"lost"`)
-		plan(`env!="prod"`, "demo-1", `"lost"`)
+		plan(`service="pay",env!~"(prod|stage)"`, "*", `has an unused alternative, because no label set of shop{service=`)
+		plan(`service="pay",env!~"(?i)^(?:PROD(uction)?|qa)$"`, "*", `(?:qa)`)
+
+		// The values of another team or node do not count.
+		plan(`service="demo",env!="prod"`, "*", "spares nothing")
+		plan(`service!="pay",service!="cart",env!="prod"`, "*", "spares nothing")
+		plan(`env!="prod"`, "demo-1", "on the selected nodes")
+
+		// The exceptions on one label may overlap.
+		plan(`service="pay",env!="prod",env!~"pr.*"`, "*", `"lost"`)
 
 		// Values that have lost their labels may be those to spare.
 		m.add(`shop{overflow="true"}`, "pay-1", "1m")
@@ -93,11 +101,11 @@ func TestRemoval_CoarsensOnlyWithConsent(t *testing.T) {
 		m.expect("Quarantine", ofWeb2("a")+`,"release":true`, `"values":"1"`)
 		m.expect("Delete", ofWeb2("a"), `"values":"1"`)
 
-		// A node that was alone needs no consent. The whole fleet would lose its own resolution in a quarantine.
+		// A node that was alone takes its fine buckets with it in a delete, but would lack them after a release.
 		m.add("b", "web-1", "1m")
 		m.add("b", "web-2", "100d")
 		m.expect("Quarantine", `"metric":"b"`, rejected)
-		m.expect("PlanRemoval", `"request":{`+ofWeb2("b")+`}`, `"lost":[]`)
+		m.expect("Quarantine", ofWeb2("b"), rejected)
 		m.expect("Delete", ofWeb2("b"), `"values":"1"`)
 
 		// A label set limits the resolution of the others only while it has values.
@@ -112,6 +120,19 @@ func TestRemoval_CoarsensOnlyWithConsent(t *testing.T) {
 		m.expect("Quarantine", ofWeb2("c{*}")+`,"release":true`, rejected)
 		m.expect("Quarantine", ofWeb2(`c{pod="2"}`)+`,"release":true`, `"values":"2"`)
 
+		// Quarantined values have fine buckets too.
+		m.expect("Quarantine", `"metric":"e"`, `"values":"0"`)
+		m.add("e", "web-1", "3d")
+		m.add("e", "web-2", "3d")
+		m.expect("Delete", ofWeb2("e"), rejected)
+		m.expect("Quarantine", `"metric":"e","release":true`, rejected)
+
+		// Each label set loses its buckets only between its own first and last deleted value.
+		m.add(`f{pod="1"}`, "web-2", "5d")
+		m.add(`f{pod="2"}`, "web-2", "3d")
+		m.add(`f{pod="1"}`, "web-1", "4d")
+		m.expect("Delete", ofWeb2("f{*}"), `"values":"2"`)
+
 		// Values age in a quarantine.
 		m.expect("Quarantine", ofWeb2("d"), `"values":"0"`)
 		m.add("d", "web-1", "3d")
@@ -119,5 +140,20 @@ func TestRemoval_CoarsensOnlyWithConsent(t *testing.T) {
 		m.expect("Quarantine", ofWeb2("d")+`,"release":true`, rejected)
 		m.expect("Quarantine", ofWeb2("d")+`,"release":true,"last":"1h"`, `"values":"1"`)
 		m.expect("Quarantine", ofWeb2("d")+`,"release":true`+consent, `"width":"10m"`)
+	})
+}
+
+// A refusal names only a window that is not empty, and that the next request can use as it is.
+func TestRemoval_AdvisesAUsableWindow(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		m := guardedMember{t, dial(t, startWithMonths(t).Addr(0)).post}
+		const ofWeb2 = `"metric":"lat","nodes":["web-2"],`
+		m.add("lat", "web-2", "2026-02-28T23:30:00Z")
+
+		m.expect("Delete", ofWeb2+`"from":"2026-02-28T23:30:00Z","to":"2026-02-28T23:40:00Z"`, `buckets of up to 10m"`)
+		m.expect("Delete", ofWeb2+`"from":"2026-02-28T23:30:00Z"`, `"limit":"2026-02-28T23:40:00Z"`)
+		m.expect("Delete", ofWeb2+`"from":"2026-02-28T23:41:00Z"`, `"limit":"from 2026-02-28T23:40:00Z on"`)
+		m.expect("Delete", ofWeb2+`"from":"2026-02-28T23:40:00Z"`, `"values":"0"`)
 	})
 }

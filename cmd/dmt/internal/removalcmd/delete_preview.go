@@ -121,9 +121,15 @@ func (p *removalPreview) printCoarsened(s cli.Streams, o *cli.Output) {
 		cli.Notef(s.Err, "from %s to %s, the data of all nodes permanently keeps only a resolution of %s",
 			o.Time(l.GetFrom().GetSeconds()), o.Time(l.GetTo().GetSeconds()), l.GetWidth())
 	}
-	if len(p.coarsened) > 0 {
-		cli.Notef(s.Err, "a window with a later --from keeps that resolution; with --yes, the loss needs --allow-coarsening")
+	if len(p.coarsened) == 0 {
+		return
 	}
+
+	advice := "with --yes, the loss needs --allow-coarsening"
+	if p.coarsened[len(p.coarsened)-1].GetTo().GetSeconds() < p.aligned.To {
+		advice = "a window with a later --from keeps that resolution; " + advice
+	}
+	cli.Notef(s.Err, "%s", advice)
 }
 
 // describeCount returns a text such as "288 of 1,728 values".
