@@ -64,8 +64,9 @@ func (db *DB) EraseUnusedNames(ctx context.Context, listWaiting ListWaiting, com
 		return len(slices.DeleteFunc(slices.Clone(metrics), unused.shadowsOfListed.Has))
 	}
 
+	maxMetrics, maxNodes := db.erasedNamesPerEntry()
 	for isDue := unused.hasStaleRecords; isDue || unused.metrics.Count+unused.nodes.Count > 0; isDue = false {
-		candidates := erasure.Names{Metrics: takeNumbers(&unused.metrics, db.maxErasedNames), Nodes: takeNumbers(&unused.nodes, db.maxErasedNames)}
+		candidates := erasure.Names{Metrics: takeNumbers(&unused.metrics, maxMetrics), Nodes: takeNumbers(&unused.nodes, maxNodes)}
 		erased, err := db.eraseUntouched(ctx, candidates, touched, commit)
 		if err != nil {
 			return ErasedNames{}, err
@@ -126,6 +127,20 @@ func (db *DB) keepWaitingNames(ctx context.Context, listWaiting ListWaiting, unu
 		return nil
 	})
 	return len(erasedMetrics) + len(erasedNodes), err
+}
+
+// erasedNamesPerEntry returns the limits for the entries of a sweep. Each entry reloads the resident state, so the limits
+// grow with it: a sweep then needs few reloads, and an entry takes about as much time and memory again as its reload.
+func (db *DB) erasedNamesPerEntry() (metrics, nodes int) {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+
+	metrics, nodes = erasure.MaxNamesBeforeFormat11, erasure.MaxNamesBeforeFormat11
+	if db.cluster.Format >= ClusterFormat11 {
+		metrics = max(metrics, (len(db.catalogue.metricsByNumber)+db.marks.Len())/4+1)
+		nodes = max(nodes, metrics, len(db.catalogue.nodeNumbersByID)/2+1)
+	}
+	return min(metrics, db.maxErasedNames), min(nodes, db.maxErasedNames)
 }
 
 func (db *DB) setTouched(t *touchedNames) {

@@ -50,5 +50,8 @@ func TestErasure_FindsAWaitingNameInQuarantine(t *testing.T) {
 	db.write(`lat{user="a"} web`)
 	db.quarantine(false, "lat{*}")
 	db.write(`lat{user="b"} web`)
+	if db.catalogue.metricsByName[`lat{user="b"}`] != nil {
+		t.Fatal("the catalogue has the label set itself")
+	}
 	db.sweepWhileWaiting(WaitingSeries{Metric: `lat{user="b"}`, Node: "web", HasCheckpoint: true}, false, ErasedNames{})
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"go.etcd.io/bbolt"
 
@@ -65,6 +66,7 @@ func (l *catalogueLoader) residentGroups(yield func(uint32) bool) {
 func (l *catalogueLoader) readNodes() (err error) {
 	c := l.catalogue
 	c.nodeGroups = make([]*nodeGroup, countNodeGroups(l.state.nodeCount))
+	c.nodeNumbersByID = make(map[string]uint32, len(slices.Collect(l.residentGroups))*rows.GroupSize)
 
 	for number := range l.residentGroups {
 		g := new(nodeGroup)

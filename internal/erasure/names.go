@@ -6,9 +6,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 )
 
-// MaxNames limits the metrics of an entry, and its nodes. Each needs about 1.5 KiB while the entry is applied. With
+// MaxNames limits the metrics of an entry, and its nodes. Each needs up to 1.5 KiB while the entry is applied. With
 // fewer, a sweep takes more entries, and each holds up the writes while the members reload their catalogues.
-const MaxNames = 1 << 15
+const MaxNames = 1 << 18
+
+// MaxNamesBeforeFormat11 is the limit that members of cluster format 10 accept.
+const MaxNamesBeforeFormat11 = 1 << 15
 
 // Names lists the metrics and nodes whose names an entry erases, by ascending number.
 type Names struct{ Metrics, Nodes []uint32 }
