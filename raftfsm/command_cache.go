@@ -26,7 +26,8 @@ import (
 // commands by content.
 //
 // The results of deletes, quarantines and releases are summed, so a similar command must not pass
-// for an attempt. Their entries therefore carry a command ID.
+// for an attempt. Their entries therefore carry a command ID. It also identifies an attempt that the
+// leader has logged with another reading of its selector.
 
 // firstAttemptContextKey is the context key for the time of the first attempt of a retried command.
 type firstAttemptContextKey struct{}
@@ -146,19 +147,17 @@ func (c *commandCache) earlierAttempts(ctx context.Context, key string, index ui
 		if id != commandid.None && o.commandID != commandid.None {
 			return o.commandID == id
 		}
-		return o.clockMs >= from
+		return o.cacheKey == key && o.clockMs >= from
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	done = slices.DeleteFunc(slices.Clone(c.commands), func(o appliedCommand) bool {
-		return o.cacheKey != key || o.index >= index || !isAttempt(o)
-	})
+	done = slices.DeleteFunc(slices.Clone(c.commands), func(o appliedCommand) bool { return o.index >= index || !isAttempt(o) })
 	return done, !c.recordingStartedAt.Before(began)
 }
 
-// findCoveringAttempt returns a delete or quarantine that has done all the work of a retried one: it has the
-// same key, was logged after the first attempt began, and covers the span that was requested then.
+// findCoveringAttempt returns a delete or quarantine that has done all the work of a retried one: it is one
+// of its attempts, was logged after the first one began, and covers the span that was requested then.
 func (c *commandCache) findCoveringAttempt(ctx context.Context, key string, requested window.Span, now time.Time) (appliedCommand, bool) {
 	began, ok := ctx.Value(firstAttemptContextKey{}).(time.Time)
 	if !ok {

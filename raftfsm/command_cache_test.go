@@ -67,7 +67,7 @@ func TestCommandCache_MatchesCommandIDsIfBothHaveOne(t *testing.T) {
 		c.add(appliedCommand{cacheKey: "key", index: 5, commandID: 8, clockMs: c.clockMs()})
 		c.add(appliedCommand{cacheKey: "other", index: 6, commandID: 7, clockMs: c.clockMs()})
 
-		for id, want := range map[commandid.ID][]uint64{7: {1, 3, 4}, 8: {3, 5}, commandid.None: {3, 4, 5}} {
+		for id, want := range map[commandid.ID][]uint64{7: {1, 3, 4, 6}, 8: {3, 5}, commandid.None: {3, 4, 5}} {
 			attempts, _ := c.earlierAttempts(Repeated(commandid.NewContext(t.Context(), id), 0), "key", 7)
 			if got := lists.Map(attempts, func(a appliedCommand) uint64 { return a.index }); !slices.Equal(got, want) {
 				t.Errorf("the attempts of command %d are the entries %v, want %v", id, got, want)

@@ -3,103 +3,206 @@ package raftfsm
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// Commands and quarantines are written as a selector and then its nodes. Quarantines and results have the stored form.
-func TestChooseReading_IsRightForLaterLabelSetsAndOtherQuarantines(t *testing.T) {
-	parse := func(text string) storage.Deletion {
-		words := strings.Fields(text)
-		return storage.Deletion{Metric: words[0], Nodes: words[1:], Span: window.All()}
-	}
-	f := func(kind removalKind, command, want string, quarantines ...string) {
-		t.Helper()
-		var rules []storage.Ruling
-		for _, text := range quarantines {
-			rules = append(rules, storage.Ruling{Quarantine: storage.Quarantine{Deletion: parse(text)}})
+// removalScript runs commands on a cluster. A command is a verb, a metric or selector, and nodes. The words "early" and
+// "late" among the nodes select an hour.
+type removalScript struct {
+	t   *testing.T
+	c   *testCluster
+	seq uint64
+}
+
+func (s *removalScript) run(ctx context.Context, command string) (Deleted, error) {
+	words := strings.Fields(command)
+	d := Delete{Metric: window.Metric(words[1]), AllowCoarsening: true}
+	hour := int64(testStart) / 3600 * 3600
+	for _, word := range words[2:] {
+		switch word {
+		case "early":
+			d.Span = window.Span{From: hour - 3600, To: hour}
+		case "late":
+			d.Span = window.Span{From: hour, To: hour + 3600}
+		default:
+			d.Nodes = append(d.Nodes, word)
 		}
+	}
 
-		d := parse(command)
-		sel, _ := window.ParseSelector(d.Metric)
-		d.Metric = match.Stored(sel)
-		s := removalSelector{kind: kind, written: sel}
-		err := s.chooseReading(&d, rules, []string{"__res_job", "a"})
+	switch n := s.c.leader().running(); words[0] {
+	case "add":
+		s.seq++
+		b := testBatch(s.t, 1, s.seq, words[2], 1)
+		b.Deltas[0].Metric = words[1]
+		_, err := s.c.send(b)
+		return Deleted{}, err
+	case "delete":
+		return n.Delete(ctx, d)
+	default:
+		return n.Quarantine(ctx, Quarantine{Delete: d, Release: words[0] == "release"})
+	}
+}
 
-		got := strings.Join(append([]string{d.Metric}, d.Nodes...), " ")
-		switch {
-		case s.further != "":
+// play runs the commands of a text. After " = ", a command has its outcome: a number of values, "known" or "rejected".
+func (s *removalScript) play(text string) {
+	s.t.Helper()
+	for line := range strings.SplitSeq(text, "; ") {
+		command, want, hasOutcome := strings.Cut(line, " = ")
+		done, err := s.run(s.t.Context(), command)
+
+		got := fmt.Sprint(done.Values + done.Aside)
+		switch in, _ := errors.AsType[*window.InputError](err); {
+		case in != nil && in.Reason == window.ReasonFurtherLabels && hasOutcome:
 			got = "rejected"
-		case s.isOwn:
-			got += " unchecked"
+		case err != nil:
+			s.t.Fatalf("%s: %v", command, err)
+		case done.Known:
+			got = "known"
 		}
-		if err != nil || got != want {
-			t.Errorf("%s is %s as %s beside %q, %v; want %s", command, kind, got, quarantines, err, want)
+		if hasOutcome && got != want {
+			s.t.Errorf("%s = %s, want %s", command, got, want)
 		}
 	}
-	f(removeValues, "x", "x")
-	f(removeValues, "x n1", "x n1", "x{*}")
-	f(removeValues, "x", "x", "x", `x{v="2",*}`)
-	f(removeValues, `x{a="1"}`, `x{a="1"}`, "x{*}", `x{a="2",*}`)
-	f(removeValues, "x", "x{*}", "x{*} n1")
-	f(removeValues, "x", "x{*}", `x{job="shop",*}`, `x{__res_unit="s",*}`)
-	f(removeValues, `x{a="1"}`, `x{a="1",*}`, `x{a="1",*}`, "x{*}", "x", `x{a="2",v="2",*}`)
-	f(removeValues, "x", "rejected", "x{*} n1", `x{v="2",*} n2`)
-
-	f(releaseValues, "x", "x{*}")
-	f(releaseValues, `x{a="1"}`, `x{a="1",*}`, "x{*}", `x{v="2"}`)
-	f(releaseValues, "x", "rejected", `x{v="2"}`)
-	f(releaseValues, `x{a="1"}`, "rejected", `x{v!="2"}`)
-	f(releaseValues, "x", "x unchecked", "x", `x{v="2",*}`)
-	f(releaseValues, "x", "x{*} unchecked", "x n1", "x{*} n2")
-	f(releaseValues, "x", "x{*} n1 n2 unchecked", "x n1", "x{*} n2", `x{v="2",*} n3`)
-	f(releaseValues, "x", "x{*} unchecked", "x", "x{*} n2", `x{v="2",*} n3`)
-	f(releaseValues, "x n*", "x{*} n* unchecked", "x{*} n2 m1", `x{v="2",*} n3`)
 }
 
-func quarantineTestMetric(t *testing.T, c *testCluster) *Node {
-	t.Helper()
-	c.ingest(testBatch(t, 1, 1, "n", 5))
-	n := c.leader().running()
-	if _, err := n.Quarantine(t.Context(), Quarantine{Delete: Delete{Metric: "m", Nodes: []string{"bad"}}}); err != nil {
-		t.Fatal(err)
+// expectActive compares the selectors and nodes of the active rules. A partial release begins with "-".
+func (s *removalScript) expectActive(want string) {
+	s.t.Helper()
+	var active []string
+	rules, _ := s.c.leader().running().db.Rulings()
+	for _, r := range rules {
+		text := strings.Join(append([]string{match.FromStored(r.Metric)}, r.Nodes...), " ")
+		if r.Release {
+			text = "-" + text
+		}
+		if r.Ended == 0 {
+			active = append(active, text)
+		}
 	}
-	return n
+	if got := strings.Join(active, "; "); got != want {
+		s.t.Errorf("the active rules are %q, want %q", got, want)
+	}
 }
 
-// The first attempt has ended the quarantine, so a new command would have the other reading.
-func TestDelete_RetryReportsTheAttemptThatEndedAQuarantine(t *testing.T) {
-	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
-		n := quarantineTestMetric(t, c)
-		began := time.Now()
-		if _, err := n.Delete(t.Context(), Delete{Metric: "m"}); err != nil {
-			t.Fatal(err)
-		}
+// Each case has commands, and the rules that are active after them.
+func TestRemoval_WithABareSelector(t *testing.T) {
+	f := func(name, commands, active string) {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+				s := &removalScript{t: t, c: c}
+				s.play(commands)
+				s.expectActive(active)
+			})
+		})
+	}
 
-		if got, err := n.Delete(Repeated(t.Context(), time.Since(began)), Delete{Metric: "m"}); err != nil || got.Values != 5 {
-			t.Errorf("retry = %+v, %v, want 5 values", got, err)
-		}
+	const resource = `add m{__res_job="a"} n1; `
+	for _, verb := range []string{"delete", "release"} {
+		f(verb+" by the stored spelling", resource+`quarantine m{job="a"}; `+verb+` m{__res_job="a"} = 1`, "")
+		f(verb+" by the short spelling", resource+`quarantine m{__res_job="a"}; `+verb+` m{job="a"} = 1`, "")
+		f(verb+" without the resource label", resource+`quarantine m{job="a"}; `+verb+` m = 1`, "")
+	}
+	f("delete beside a further label", `add m n1; quarantine m n1; quarantine m{v="2",*} n2; delete m = 1`, `m{v="2",*} n2`)
+	f("delete with only", `add m n1; quarantine m n1; delete m{only} = 1`, `m{*} n1`)
+	f("delete inside a wider one", `add m{a="1"} n1; quarantine m{*} n1; delete m{a="1"} = 1`, `m{*} n1`)
+
+	const further = `add m n1; add m{v="2"} n2; quarantine m{v="2"} n2; `
+	const hidesLater = `add m n1; quarantine m n1; add m{v="2"} n1; `
+	f("later label sets", hidesLater+`release m = 2; release m = known`, "")
+	f("partial", `add m n1; quarantine m; release m n1 = 1`, `m{*}; -m{*} n1`)
+	f("partial, of only", `add m n1; quarantine m{only}; release m n1 = 1`, `m{only}; -m{only} n1`)
+	f("partial, of a wider one", `add m{a="1"} n1; quarantine m{*}; release m{a="1"} = 1`, `m{*}; -m{a="1",only}`)
+	f("repeated", hidesLater+`add m{v="2"} n2; quarantine m{v="2"} n2; release m = 2; release m = known`, `m{v="2",*} n2`)
+	f("of another window", `add m n1; quarantine m early; add m{v="2"} n1; quarantine m{v="2"} late; release m = 0`, `m{v="2",*}`)
+	f("of given nodes", `add m n1; quarantine m n1 n3; add m{v="2"} n2; quarantine m{v="2"} n2; release m n1 n2 = 2`, `m{*} n1 n3; -m{*} n1 n2`)
+	f("of all nodes", `quarantine m early; quarantine m n1 late; add m{v="2"} n2; quarantine m{v="2"} n2 late; release m`, "")
+	f("beside a wider one", `quarantine m{a="1"} n1; quarantine m n2; add m{a="1",v="2"} n1; add m{a="1"} n2; release m{a="1"} = 2`,
+		`m{*} n2; -m{a="1",*} n1 n2`)
+	f("after only", `add m{v="2"} n3; quarantine m{v="2"} n2; quarantine m{*} n1; release m{only}; release m = 0`, `m{v="2",*} n2`)
+	f("own text with only", further+`quarantine m{only} n1; release m = 1`, `m{v="2",*} n2`)
+	f("own text with only, beside hidden labels", resource+`quarantine m{job="a"} n1; add m{__res_job="a",v="2"} n1; quarantine m{only} n2; release m = 1`,
+		`m{job="a",*} n1; -m{only}`)
+	f("no own text", further+`release m = rejected`, `m{v="2",*} n2`)
+	f("own text of another node", further+`quarantine m{only} n1; release m n2 = rejected`, `m{v="2",*} n2; m{only} n1`)
+
+	// The quarantine matches the label set of the release, although its own label set has v as an ordinary label.
+	f("label of both kinds", `add m{v="2"} n1; add m{__res_v="2",a="1"} n1; quarantine m{v="2",*}; release m{a="1",only} = 1`,
+		`m{v="2",*}; -m{a="1",only}`)
+}
+
+// Members of the previous release apply the same entries.
+func TestRemoval_TakesOneLabelSetBelowFormat11(t *testing.T) {
+	inBubble(t, 1, writesFormats(10, 10), func(t *testing.T, c *testCluster) {
+		s := &removalScript{t: t, c: c}
+		s.play(`add m n1; quarantine m n1; quarantine m{*} n2; release m n2`)
+		s.expectActive(`m{only} n1; m{*} n2; -m{only} n2`)
+
+		s.play(`add m{v="2"} n2; release m n2 = rejected; release m n1 = 1; delete m{v="2"}; delete m = 1`)
+		s.expectActive(`m{*} n2; -m{only} n2`)
+
+		s.play(`release m{*}; add m{v="2"} n1; quarantine m{v="2",*}; release m{only}`)
+		s.expectActive(`m{v="2",*}; -m{only}`)
 	})
 }
 
-func TestDelete_ChecksTheLabelSetsThatItsPreparationStores(t *testing.T) {
+func TestDelete_SparesALabelSetThatArrivesAfterItsCheck(t *testing.T) {
 	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
-		n := quarantineTestMetric(t, c)
-		n.BeforeDelete(func(context.Context, *storage.Deletion) error {
-			b := testBatch(t, 2, 1, "n", 1)
-			b.Deltas[0].Metric = `m{v="2"}`
-			_, err := c.send(b)
+		s := &removalScript{t: t, c: c}
+		c.leader().running().BeforeDelete(func(ctx context.Context, _ *storage.Deletion) error {
+			_, err := s.run(ctx, `add m{v="2"} n2`)
 			return err
 		})
 
-		_, err := n.Delete(t.Context(), Delete{Metric: "m"})
-		if in, ok := errors.AsType[*window.InputError](err); !ok || in.Reason != window.ReasonFurtherLabels {
-			t.Errorf("Delete = %v, want %s", err, window.ReasonFurtherLabels)
+		s.play(`add m n1; quarantine m n1; delete m = 1; quarantine m{v="2"} = 1`)
+		s.expectActive(`m{v="2",*}`)
+	})
+}
+
+// The first attempt ends the quarantine, so the second one is logged with another selector and other nodes.
+func TestRelease_RetryReportsAnAttemptWithAnotherEntry(t *testing.T) {
+	for _, id := range []commandid.ID{7, commandid.None} {
+		t.Run(fmt.Sprint(id), func(t *testing.T) {
+			inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+				s := &removalScript{t: t, c: c}
+				s.play(`add m n1; quarantine m n1 late; add m{v="2"} n2; quarantine m{v="2"} n2`)
+
+				ctx, began := commandid.NewContext(t.Context(), id), time.Now()
+				if _, err := s.run(ctx, "release m"); err != nil {
+					t.Fatal(err)
+				}
+				got, err := s.run(Repeated(ctx, time.Since(began)), "release m")
+				if isCounted := id != commandid.None; err != nil || got.Known || got.Uncounted == isCounted || isCounted && got.Values != 1 {
+					t.Errorf("retry with the ID %d = %+v, %v, want 1 value, or no count without an ID", id, got, err)
+				}
+			})
+		})
+	}
+}
+
+func TestDelete_IsRejectedIfItCannotBeRecorded(t *testing.T) {
+	var labels []string
+	for i := range window.MaxLabels {
+		labels = append(labels, fmt.Sprintf(`l%02d="v"`, i))
+	}
+	for i := range window.MaxResourceLabels {
+		labels = append(labels, fmt.Sprintf(`__res_r%02d="v"`, i))
+	}
+	d := Delete{Metric: window.Metric("m{" + strings.Join(labels, ",") + ",only}")}
+
+	inBubble(t, 1, nil, func(t *testing.T, c *testCluster) {
+		n := c.leader().running()
+		for _, run := range []func(context.Context, Delete) (Deleted, error){n.PlanDelete, n.Delete} {
+			if _, err := run(t.Context(), d); err == nil || !strings.Contains(err.Error(), "to be recorded") {
+				t.Errorf("the error is %v, want one about the record", err)
+			}
 		}
 	})
 }

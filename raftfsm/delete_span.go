@@ -80,7 +80,7 @@ func (n *Node) checkCoarsening(ctx context.Context, o removalCommand) ([]storage
 	}
 	if start := max(end, last.To); start < d.Span.To {
 		e.Limit = window.FormatTime(start)
-		e.Message += fmt.Sprintf(". Without it, only later values can be %s: start the window at %s or later", o.selector.kind, e.Limit)
+		e.Message += fmt.Sprintf(". Without it, only later values can be %s: start the window at %s or later", o.kind, e.Limit)
 	}
 	return nil, e
 }
@@ -106,6 +106,6 @@ func (o *removalCommand) notAlignedError(requested, aligned window.Span) error {
 	default:
 		e.Limit = from + " to " + to
 	}
-	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + string(o.selector.kind)
+	e.Message = "the span splits a bucket or exceeds the retention of per-node data: " + e.Limit + " can be " + string(o.kind)
 	return e
 }

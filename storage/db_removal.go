@@ -69,11 +69,38 @@ func (db *DB) ExceedsMaxQuarantines(ctx context.Context, e *Entry) (exceeds bool
 		if err != nil {
 			return err
 		}
-		_, _, err = rules.withRule(e.Quarantine, newScopeResolver(v.cluster.Format, uses), v.index+1, v.snapshotState.clockMs)
+		_, _, err = rules.withRule(e.Quarantine, newScopeResolver(v.cluster.Format, uses, e.IsBare), v.index+1, v.snapshotState.clockMs)
 		exceeds = errors.Is(err, errTooManyRules) // its only error
 		return nil
 	})
 	return exceeds, err
+}
+
+// FindQuarantines finds the active quarantines that may share values with a release. It returns those that name no
+// further label. hasOthers is false if the release covers all their selectors, each read without its *.
+func (db *DB) FindQuarantines(ctx context.Context, release *Quarantine) (related []Ruling, hasOthers bool, err error) {
+	err = db.readCatalogue(ctx, func(v *view) error {
+		uses, err := v.findLabelUses(ctx, newRemovalRun(removalCommand{Deletion: release.Deletion, kind: removalRelease}, nil))
+		if err != nil {
+			return err
+		}
+
+		s := newScopeResolver(v.cluster.Format, uses, true)
+		single := withoutStar(release.Metric)
+		for _, r := range v.snapshotState.quarantineRules {
+			if r.Release || !s.mayIntersect(r.Metric, release.Metric) || !r.MayOverlap(release) {
+				continue
+			}
+
+			isCovered := s.endsQuarantineOf(single, r.Metric)
+			hasOthers = hasOthers || !isCovered
+			if isCovered || s.covers(r.Metric, single) {
+				related = append(related, r)
+			}
+		}
+		return nil
+	})
+	return related, hasOthers, err
 }
 
 // MatchLabelSets previews a delete, quarantine or release: it counts the label sets of the selector's name, and

@@ -246,7 +246,7 @@ func (f needsFinder) addReached(run *removalRun, metrics []*metric) error {
 }
 
 // findLabelUses returns the labelUse of each selector that the command may compare with another one of the
-// same name. Any command may end a release of another name; see pruneEndedRules.
+// same name, under its text without *. Any command may end a release of another name; see pruneEndedRules.
 func (v *view) findLabelUses(ctx context.Context, run *removalRun) (map[string]labelUse, error) {
 	if run.kind == removalDelete && !run.isWhole {
 		return nil, nil // it changes no rule
@@ -271,6 +271,7 @@ func (v *view) findLabelUses(ctx context.Context, run *removalRun) (map[string]l
 			continue
 		}
 		for text := range texts {
+			text = withoutStar(text)
 			use, err := v.findLabelUse(ctx, parseSelector(window.Metric(text)))
 			if err != nil {
 				return nil, err

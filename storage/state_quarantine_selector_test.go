@@ -117,3 +117,12 @@ func TestQuarantine_EndsRulesByTheStoredLabels(t *testing.T) {
 	f(1, hide(ordinary), write(resource), write(ordinary), deletion(0, 0, "m", allTime))
 	f(1, hide("m"), release(ordinary), write(ordinary), deletion(0, 0, "other", allTime))
 }
+
+func TestApply_RejectsABareRemovalBelowFormat11(t *testing.T) {
+	t.Parallel()
+	e := deletion(3, 0, "m", allTime)
+	e.InSteps, e.IsBare = true, true
+	if _, err := newStepsDB(t, 0).Apply(e); err == nil {
+		t.Error("Apply succeeds, want an error about the cluster format")
+	}
+}

@@ -161,7 +161,7 @@ func TestDelete_OfAWholeMetricEndsTheQuarantineWithItsText(t *testing.T) {
 	})
 }
 
-func TestRelease_IsRejectedIfItsReadingsEndOtherQuarantines(t *testing.T) {
+func TestRelease_LeavesTheQuarantineOfAFurtherLabel(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
 		m := guardedMember{t, dial(t, startWithMonths(t).Addr(0)).post}
@@ -170,12 +170,12 @@ func TestRelease_IsRejectedIfItsReadingsEndOtherQuarantines(t *testing.T) {
 
 		// No label set has this route yet.
 		m.expect("Quarantine", `"metric":"pay{route=\"/new\",*}","nodes":["web-1"]`, `"values":"0"`)
-		m.expect("Quarantine", `"metric":"pay"`+release, `write 'pay{*}' to include them, or 'pay{only}' to leave them out`)
-		m.expect("PlanRemoval", `"request":{"metric":"pay"`+release+`}`, `"reason":"further_labels"`)
-		m.expect("Quarantine", `"metric":"pay","nodes":["web-2"]`+release, `"values":"0"`)
-		m.expect("Quarantine", `"metric":"pay{only}"`+release, `"values":"0"`)
+		m.expect("Quarantine", `"metric":"pay"`+release, `"values":"0"`)
 		m.add(`pay{route="/new"}`, "web-1", "1m")
 		m.expect("Query", `"metric":"pay"`, `"count":"1"`)
+
+		m.expect("Quarantine", `"metric":"pay"`+release, `write 'pay{*}' to include them, or 'pay{only}' to leave them out`)
+		m.expect("PlanRemoval", `"request":{"metric":"pay"`+release+`}`, `"reason":"further_labels"`)
 		m.expect("Quarantine", `"metric":"pay{*}"`+release, `"values":"1"`)
 
 		// A resource label is no further label.
@@ -189,7 +189,6 @@ func TestDelete_OfAWholeMetricChangesNoOtherQuarantine(t *testing.T) {
 	const own = `pay{route="/a"}`
 	for _, tt := range []struct {
 		quarantines []string
-		isRejected  bool
 		isHidden    bool
 	}{
 		{quarantines: []string{own, `pay{route="/b"}`, `pay{route!="/a",version="2"}`, `other{*}`}},
@@ -199,7 +198,7 @@ func TestDelete_OfAWholeMetricChangesNoOtherQuarantine(t *testing.T) {
 		{quarantines: []string{`pay{route="/a",only}`, `pay{*}`}, isHidden: true},
 		{quarantines: []string{own, `pay{*}`}, isHidden: true},
 		{quarantines: []string{own, `pay{route=~"/.*"}`}, isHidden: true},
-		{quarantines: []string{own, `pay{route="/a",version="2"}`}, isRejected: true},
+		{quarantines: []string{own, `pay{route="/a",version="2"}`}},
 	} {
 		t.Run(strings.Join(tt.quarantines, " "), func(t *testing.T) {
 			t.Parallel()
@@ -213,12 +212,7 @@ func TestDelete_OfAWholeMetricChangesNoOtherQuarantine(t *testing.T) {
 					m.expect("Quarantine", fmt.Sprintf(`"metric":%q,"nodes":["bad","n%d"]`, selector, i), `"values"`)
 				}
 
-				if tt.isRejected {
-					m.expect("Delete", fmt.Sprintf(`"metric":%q,"whole_metric":true`, own), `"reason":"further_labels"`)
-					m.expect("Delete", `"metric":"pay{route=\"/a\",*}","whole_metric":true`, `"aside":"1"`)
-				} else {
-					m.expect("Delete", fmt.Sprintf(`"metric":%q,"whole_metric":true`, own), `"values"`)
-				}
+				m.expect("Delete", fmt.Sprintf(`"metric":%q,"whole_metric":true`, own), `"values"`)
 
 				m.add(metric, "bad", "1m")
 				if _, body := m.post("Query", `{"metric":"pay"}`); strings.Contains(body, `"count":"1"`) == tt.isHidden {

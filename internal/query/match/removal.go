@@ -2,45 +2,51 @@ package match
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/shell"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// CheckRemoval rejects the bare selector of a delete, quarantine or release if it matches label sets with further labels.
-// Only quarantined label sets matter for a release. count counts the matches of a selector.
-func CheckRemoval(sel window.Selector, isRelease bool, count func(window.Selector) (window.LabelSetMatch, error)) error {
+// HasFurtherLabels reports whether a selector is bare, and matches label sets with further labels. Only quarantined
+// label sets matter for a release. count counts the matches of a selector.
+func HasFurtherLabels(sel window.Selector, isRelease bool, count func(window.Selector) (window.LabelSetMatch, error)) (bool, error) {
 	if !IsBare(sel) {
-		return nil
+		return false, nil
 	}
 	single, err := ParseStored(sel.String())
 	if err != nil {
-		return err
+		return false, err
 	}
 
 	var matched [2]int
 	for i, reading := range []window.Selector{sel, single} {
 		found, err := count(reading)
 		if err != nil {
-			return err
+			return false, err
 		}
+
+		var examples []window.Metric
 		if !isRelease {
-			matched[i] = found.Visible.Matched
+			matched[i], examples = found.Visible.Matched, found.Visible.Examples
 		}
 		if found.Quarantined != nil {
 			matched[i] += found.Quarantined.Matched
+			examples = slices.Concat(examples, found.Quarantined.Examples)
+		}
+
+		// A count reads all label sets of the name, and the examples usually make the second one needless.
+		isFurther := slices.ContainsFunc(examples, func(m window.Metric) bool { return !single.Match(m) })
+		if i == 0 && (isFurther || len(examples) == matched[0]) {
+			return isFurther, nil
 		}
 	}
-
-	if matched[0] <= matched[1] {
-		return nil
-	}
-	return FurtherLabelsError(sel, "also matches")
+	return matched[0] > matched[1], nil
 }
 
-// FurtherLabelsError names both readings of a bare selector. relation stands between it and "label sets".
-func FurtherLabelsError(sel window.Selector, relation string) error {
+// FurtherLabelsError rejects the bare selector of a delete, quarantine or release, and names both its readings.
+func FurtherLabelsError(sel window.Selector) *window.InputError {
 	return &window.InputError{Field: "metric", Reason: window.ReasonFurtherLabels, Message: fmt.Sprintf(
-		"%s %s label sets with further labels; write %s to include them, or %s to leave them out",
-		sel, relation, shell.Quote(Stored(sel)), shell.Quote(FromStored(sel.String())))}
+		"%s also matches label sets with further labels; write %s to include them, or %s to leave them out",
+		sel, shell.Quote(Stored(sel)), shell.Quote(FromStored(sel.String())))}
 }

@@ -179,8 +179,8 @@ func TestEntry_DecodesPending(t *testing.T) {
 // A member stops at an entry that it cannot read. So during a rolling upgrade, every kind that may be written must be
 // known to the previous release.
 func TestEntry_HasNoKindThatNeedsANewFormat(t *testing.T) {
-	const lastKindOfFormat10 = 23
-	for kind := lastKindOfFormat10 + 1; kind <= math.MaxUint8; kind++ {
+	const lastKindOfFormat11 = 25
+	for kind := lastKindOfFormat11 + 1; kind <= math.MaxUint8; kind++ {
 		_, err := Decode(appendChecksum(appendHeader(nil, byte(kind), 0)))
 		if err == nil || !strings.Contains(err.Error(), "is unknown") {
 			t.Errorf("Decode(kind %d) = %v, want an unknown kind: write it only in its cluster format, and test that", kind, err)
@@ -210,6 +210,10 @@ func TestEntry_HasACommandIDOnlyInSteps(t *testing.T) {
 	deletion.InSteps, quarantine.InSteps = true, true
 	f(deletion, extend(pinnedDeleteInSteps, "0102030405060708"), id)
 	f(quarantine, extend(pinnedQuarantineInSteps, "0102030405060708"), id)
+
+	deletion.IsBare, quarantine.IsBare = true, true
+	f(deletion, extend("01 18"+pinnedDeleteInSteps[5:], "0102030405060708"), id)
+	f(quarantine, extend("01 19"+pinnedQuarantineInSteps[5:], "0102030405060708"), id)
 
 	for _, entry := range [][]byte{extend(pinnedDelete, "0102030405060708"), extend(pinnedDeleteInSteps, "01020304")} {
 		if _, err := Decode(entry); err == nil {

@@ -98,12 +98,12 @@ func (r *entryReader) readEntry(e *storage.Entry) error {
 	case KindVerify:
 		e.Kind = storage.KindVerify
 		copy(e.Verification[:], r.Next("verification", len(e.Verification)))
-	case KindDelete, KindDeleteInSteps:
+	case KindDelete, KindDeleteInSteps, KindBareDelete:
 		e.Kind, e.Deletion = storage.KindDelete, r.readDeletion()
-		e.InSteps = kind == KindDeleteInSteps
-	case KindQuarantine, KindQuarantineInSteps:
+		e.InSteps, e.IsBare = kind != KindDelete, kind == KindBareDelete
+	case KindQuarantine, KindQuarantineInSteps, KindBareRelease:
 		e.Kind, e.Quarantine = storage.KindQuarantine, r.readQuarantine()
-		e.InSteps = kind == KindQuarantineInSteps
+		e.InSteps, e.IsBare = kind != KindQuarantine, kind == KindBareRelease
 	case KindRemovalStep:
 		e.Kind, e.RemovalStep = storage.KindRemovalStep, storage.ReadRemovalStep(&r.Reader)
 	case KindPending:

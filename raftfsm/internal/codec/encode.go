@@ -156,6 +156,8 @@ import (
 //
 // kind 23, Erase: the writer's term, a uvarint, and then see erasure.Names.Append.
 //
+// kind 24, BareDelete, and kind 25, BareRelease: kinds 19 and 20 with storage.Entry.IsBare.
+//
 // "As before" refers to the previous delta of the batch; the first start is relative
 // to zero. A batch usually has few metrics or few nodes, and one or two starts, so a
 // delta takes about 5 bytes plus its sketch and the name that changed.
@@ -191,6 +193,9 @@ const (
 
 	KindPending = 22
 	KindErase   = 23
+
+	KindBareDelete  = 24
+	KindBareRelease = 25
 
 	KindFormat     = 14
 	KindInitFormat = 15
@@ -350,6 +355,10 @@ func appendQuarantine(b []byte, q *storage.Quarantine) []byte {
 // KindOfRemoval returns the kind that EncodeRemoval gives to e.
 func KindOfRemoval(e *storage.Entry) byte {
 	switch {
+	case e.Kind == storage.KindDelete && e.IsBare:
+		return KindBareDelete
+	case e.IsBare:
+		return KindBareRelease
 	case e.Kind == storage.KindDelete && e.InSteps:
 		return KindDeleteInSteps
 	case e.Kind == storage.KindDelete:

@@ -37,9 +37,9 @@ behave as if those values had never been sent. Values that arrive later are inge
 usual.
 
 --node and the window flags limit the deletion; without them the whole metric is
-deleted. If METRIC also matches label sets with further labels, end it with * to take
-them, as in 'paths_us{*}', or with "only" to leave them. An exception such as env!="prod"
-is rejected if it spares no label set.
+deleted, and its quarantines end. If METRIC also matches label sets with further labels,
+end it with * to take them, as in 'paths_us{*}', or with "only" to leave them. An
+exception such as env!="prod" is rejected if it spares no label set.
 
 The prompt and --dry-run show the label sets, the window and the number of values that
 will be deleted. Scripts can set a limit with --max-values.

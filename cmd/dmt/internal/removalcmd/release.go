@@ -16,8 +16,13 @@ func NewRelease(s cli.Streams) *cobra.Command {
 		Long: `Release makes quarantined values of METRIC visible to queries again, including values
 that arrive later. --node and the window flags select the values, as in "dmt delete";
 without them, all are released. The rest of the quarantine stays active. Releasing
-values that are not quarantined has no effect. METRIC, the prompt, --dry-run and
---max-values work as in "dmt quarantine". The METRIC of a quarantine always ends it.
+values that are not quarantined has no effect. The prompt, --dry-run and --max-values
+work as in "dmt quarantine".
+
+If METRIC also matches quarantined label sets with further labels, end it with * to
+release them, or with "only" to leave them. The METRIC of a quarantine needs neither: it
+releases all label sets of that quarantine. If another quarantine names a further label,
+--node and the window then default to those of the quarantines that name none.
 
 Values that have aged in the quarantine return in wider buckets, which permanently lowers
 the resolution of all nodes for that time. With --yes, that needs --allow-coarsening. A
