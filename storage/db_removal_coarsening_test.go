@@ -214,3 +214,26 @@ func TestFindCoarsening_MissesNoLoss(t *testing.T) {
 		}
 	}
 }
+
+// The delete needs no consent, so it must not coarsen the merged queries once the label set is sent again.
+func TestDelete_LeavesNoLowResolutionInAnEmptiedMetric(t *testing.T) {
+	db := newLateDB(t)
+	const at = coarseningClock - 3000
+	db.ingest(coarseningClock, `m{i="0"}`, "n0", at)
+	db.ingest(coarseningClock, `m{i="1"}`, "n1", at)
+	e := &Entry{Kind: KindDelete, Deletion: &Deletion{Metric: "m{*}", Nodes: []string{"n0"}, Span: allTime}}
+	if lost := mustFindCoarsening(t, db.DB, e); len(lost) > 0 {
+		t.Fatalf("FindCoarsening = %v, want no loss", lost)
+	}
+
+	db.apply(e)
+	db.ingest(coarseningClock, `m{i="0"}`, "n0", coarseningClock-10)
+	mustFlush(t, db.DB)
+	emptied, other := placedValue{metric: `m{i="0"}`, at: epoch.Unix() + at}, placedValue{metric: `m{i="1"}`, at: epoch.Unix() + at}
+	if got, want := emptied.findFinestTier(t, db.DB), other.findFinestTier(t, db.DB); got != want {
+		t.Errorf("the finest tier of the emptied metric is %d, want %d", got, want)
+	}
+	if r, err := db.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
+		t.Errorf("Check = %v, %v", r.Damaged, err)
+	}
+}

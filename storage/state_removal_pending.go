@@ -36,6 +36,10 @@ type removal struct {
 	// the removal is done. A delete needs those of fleet rows only in planRemoval, and does not store them.
 	cutoffs retentionCutoffs
 
+	// freesEmptiedMetric means that a delete which leaves the metric without values adds no low-resolution span. It is
+	// set from ClusterFormat11 on, as of the entry. Only planRemoval needs it, so it is not stored.
+	freesEmptiedMetric bool
+
 	// affectedRowsEnd is the end of the metric's newest row at the time of the delete or
 	// quarantine. Rows that start at or after it were written later, and are kept.
 	affectedRowsEnd int64

@@ -115,6 +115,7 @@ func (rm *remover) planRemoval(run *removalRun, nodes *nodeSelection, r *removal
 		staleInDestination = rm.spanOfStaleTotals(r, p.destinationMetric, p.destinationRecord)
 	}
 
+	earlierSpans := p.metricRecord.LowResolutionSpans
 	if run.isWhole {
 		err = p.planWholeMetric()
 	} else {
@@ -127,13 +128,21 @@ func (rm *remover) planRemoval(run *removalRun, nodes *nodeSelection, r *removal
 		return nil
 	}
 
+	// Without other values, the delete equals that of all nodes. A low-resolution span would coarsen the merged queries of
+	// its time as soon as the metric gets a new value.
+	takesAllNodes := nodes.matcher.All()
+	if !takesAllNodes && r.freesEmptiedMetric && p.metricRecord.Count == 0 {
+		takesAllNodes = true
+		p.metricRecord.LowResolutionSpans, p.removed.Lost = earlierSpans, nil
+	}
+
 	run.counts.add(run, p.metric, &p.removed, p.affectedNodes)
 	rm.invalidateTotals(p.metric, stale)
 	if r.isQuarantineOrRelease {
 		rm.invalidateTotals(p.destinationMetric, staleInDestination)
 	}
 
-	if !nodes.matcher.All() {
+	if !takesAllNodes {
 		r.nodeSet = rows.AppendNodeSet(nil, p.affectedNodes)
 	}
 	r.affectedRowsEnd = window.MinTime

@@ -168,7 +168,8 @@ func (m *tierModel) removeDeltas(d Deletion, span window.Span, whole bool, into 
 		if tier == 0 || hull.To <= m.kept.fleetRows[tier-1] {
 			continue
 		}
-		if !match.All() {
+		isEmptied := m.format >= ClusterFormat11 && into == "" && m.lists[d.Metric] == nil
+		if !match.All() && !isEmptied {
 			m.coarsen(d.Metric, hull, tier)
 		}
 		if into != "" {
