@@ -73,6 +73,12 @@ func TestRemoval_RejectsAnExceptionThatSparesNothing(t *testing.T) {
 		plan(`env!="prod"`, "pay-1", "have lost their labels")
 		plan(`env!="prod",overflow!="true"`, "pay-1", `"lost"`)
 
+		// A release accepts the selector of a quarantine.
+		const ofLater = `"metric":"later{env!=\"prod\"}"`
+		m.expect("Quarantine", ofLater, `"values":"0"`)
+		m.add(`later{env="test"}`, "web-1", "1m")
+		m.expect("Quarantine", ofLater+`,"release":true`, `"values":"1"`)
+
 		// Quarantined label sets count, and a command that takes nothing needs no check.
 		m.expect("Quarantine", request(`environment="prod"`), `"values":"1"`)
 		m.expect("Delete", request(`environment!="prod"`), `"values":"2"`)
