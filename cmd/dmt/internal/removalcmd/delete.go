@@ -39,7 +39,8 @@ usual.
 --node and the window flags limit the deletion; without them the whole metric is
 deleted, and its quarantines end. If METRIC also matches label sets with further labels,
 end it with * to take them, as in 'paths_us{*}', or with "only" to leave them. An
-exception such as env!="prod" is rejected if it spares no label set.
+exception such as env!="prod" is rejected unless each of its alternatives spares a label
+set that the other conditions and --node select.
 
 The prompt and --dry-run show the label sets, the window and the number of values that
 will be deleted. Scripts can set a limit with --max-values.
