@@ -10,6 +10,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/commandid"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -205,4 +206,33 @@ func TestDelete_IsRejectedIfItCannotBeRecorded(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The release takes the window of its quarantine, which now splits a bucket, or begins before the retention.
+func TestRelease_EndsAQuarantineWhoseWindowHasAged(t *testing.T) {
+	for _, age := range []time.Duration{70 * time.Minute, 130 * time.Minute} {
+		t.Run(age.String(), func(t *testing.T) {
+			testenv.Long(t)
+			tiers := func(o *Options) { o.Tiers = window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 60, KeepNode: 7200}} }
+			inBubble(t, 1, tiers, func(t *testing.T, c *testCluster) {
+				n := c.leader().running()
+				from := window.Minute.Floor(n.Now().Unix()) + 10
+				d := Delete{Metric: "m", Nodes: []string{"n1"}, Span: window.Span{From: from, To: window.MaxTime}}
+				if _, err := n.Quarantine(t.Context(), Quarantine{Delete: d}); err != nil {
+					t.Fatal(err)
+				}
+
+				s := &removalScript{t: t, c: c}
+				s.play(`quarantine m{v="2"} n2`)
+				time.Sleep(age)
+
+				b := testBatch(t, 2, 1, "n2", 1)
+				b.Deltas[0].Metric, b.Deltas[0].Start = `m{v="2"}`, window.Minute.Floor(n.Now().Unix())
+				c.ingest(b)
+
+				s.play("release m")
+				s.expectActive(`m{v="2",*} n2`)
+			})
+		})
+	}
 }
