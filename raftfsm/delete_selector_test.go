@@ -25,7 +25,7 @@ type removalScript struct {
 
 func (s *removalScript) run(ctx context.Context, command string) (Deleted, error) {
 	words := strings.Fields(command)
-	d := Delete{Metric: window.Metric(words[1]), AllowCoarsening: true}
+	d := Delete{Metric: window.Metric(words[1]), Align: window.Strict, AllowCoarsening: true}
 	hour := int64(testStart) / 3600 * 3600
 	for _, word := range words[2:] {
 		switch word {
@@ -210,7 +210,7 @@ func TestDelete_IsRejectedIfItCannotBeRecorded(t *testing.T) {
 
 // The release takes the window of its quarantine, which now splits a bucket, or begins before the retention.
 func TestRelease_EndsAQuarantineWhoseWindowHasAged(t *testing.T) {
-	for _, age := range []time.Duration{70 * time.Minute, 130 * time.Minute} {
+	for _, age := range []time.Duration{110 * time.Minute, 130 * time.Minute} {
 		t.Run(age.String(), func(t *testing.T) {
 			testenv.Long(t)
 			tiers := func(o *Options) { o.Tiers = window.Tiers{{Width: 10, KeepNode: 3600}, {Width: 60, KeepNode: 7200}} }
