@@ -216,8 +216,8 @@ func (t *truncator) purgeLog(index uint64, p *Purge) (err error) {
 }
 
 // mayHoldDeletedNames reports whether the entries up to index may have a deleted name. After any delete, a retried batch
-// may. The state does not record the delete of an unknown name, so it also reads the entries. An unreadable one may be
-// such a delete.
+// may. Below format 11, the state does not record the delete of an unknown name, so it also reads the entries. An
+// unreadable one may be such a delete.
 func (t *truncator) mayHoldDeletedNames(index uint64) bool {
 	if t.db.HasDeletes() {
 		return true

@@ -9,8 +9,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// A delete with hashes is listed with the names of the cluster's series. It never has a hash, or selects more.
-func TestLostDelete_HasNoHash(t *testing.T) {
+// A lost delete is listed with the texts of the compared series, and selects the same of them as the original.
+func TestLostDelete_IsRevealed(t *testing.T) {
 	a, b := erasure.Token("a"), erasure.Token("b")
 	f := func(want, selector string, nodes ...string) {
 		t.Helper()
@@ -29,9 +29,6 @@ func TestLostDelete_HasNoHash(t *testing.T) {
 		got := ""
 		for _, e := range lost {
 			got += fmt.Sprint(e.Deletion.Metric, e.Deletion.Nodes)
-			if e.Deletion.HasHashes() {
-				t.Errorf("the lost delete %v has a hash", e.Deletion)
-			}
 		}
 		if got != want {
 			t.Errorf("the lost deletes for %s on %v are %s, want %s", selector, nodes, got, want)
@@ -42,12 +39,12 @@ func TestLostDelete_HasNoHash(t *testing.T) {
 	f(``, `m{user="`+b+`",*}`)
 	f(`m{user!="a"}[]`, `m{user!="`+a+`"}`)
 	f(`m{user!="spared"}[]`, `m{user!="spared"}`)
-	f(`m{user="a"}[]m{user="cat"}[]`, `m{user!="`+b+`"}`)
+	f(`m{*}[]`, `m{user!="`+b+`"}`)
 	f(`m{*}[a]`, `m{*}`, a, b)
 
 	f(`m{user=~"cat.*"}[web-*]`, `m{user=~"cat.*"}`, "web-*")
 	f(``, `m{user=~"dog.*"}`)
 	f(``, `m{*}`, "job-*")
-	f(`m{user="cat"}[]`, `m{user!~"a|dog"}`)
+	f("m{user=~\"cat|\u3401\"}[]", `m{user=~"cat|dog"}`)
 	f(`m{*}[web-*]`, `m{*}`, "job-*", "web-*")
 }

@@ -275,6 +275,13 @@ func TestProve_FindsWhatRemains(t *testing.T) {
 		w.both(func(h *clusterFork) { w.quarantine(h, false) })
 		w.quarantine(&w.old, true)
 	})
+	f("a lost delete that has ended a quarantine", "delete, ruling", func(w *proofWorld) {
+		w.both(func(h *clusterFork) {
+			h.apply(w.t, storage.Entry{Kind: storage.KindFormat, Format: storage.ClusterFormat11})
+			w.quarantine(h, false)
+		})
+		w.delete(&w.old)
+	})
 
 	secure := func(w *proofWorld) {
 		w.both(func(h *clusterFork) { w.setToken(h, "admin", 1); w.setToken(h, "ci", 2) })
