@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -20,7 +21,7 @@ const (
 
 // CheckRecordable returns a *window.InputError if the cluster could not remember a valid delete exactly.
 func (db *DB) CheckRecordable(d *Deletion) error {
-	hidden := d.Hide()
+	hidden := d.hideWith(erasure.Token)
 	isWidened := strings.HasSuffix(hidden.Metric, "{*}") && !strings.HasSuffix(d.Metric, "{*}")
 
 	db.mu.RLock()
@@ -79,7 +80,7 @@ func (db *DB) eachStoredDelete(ctx context.Context, name string, visit func(*del
 		return nil
 	}
 	return db.readCatalogue(ctx, func(v *view) error {
-		return v.eachDelete(ctx, name, func(r *deleteRecord) error {
+		return v.eachDelete(ctx, deleteRange{name: name, isStored: true}, func(r *deleteRecord) error {
 			if r.Span = r.storedSpan(v.cluster.Tiers.Base()); r.Span.Empty() {
 				return nil
 			}

@@ -366,7 +366,6 @@ func TestErasure_KeepsALabelSetThatIsReportedRightAfterItsDelete(t *testing.T) {
 	db.wantSweep(ErasedNames{Kept: KeptNames{Written: 1}})
 }
 
-// To stop its sender and repeat the delete would not erase it.
 func TestErasure_KeepsAnIdleLabelSetThatWasLiveBeforeTheWindow(t *testing.T) {
 	db := newErasureDB(t)
 	for range 10 {
@@ -374,6 +373,10 @@ func TestErasure_KeepsAnIdleLabelSetThatWasLiveBeforeTheWindow(t *testing.T) {
 		db.report(`lat{code="500"}`, "web", false)
 	}
 	db.deleteLastMinute("lat{*}")
+	db.wantSweep(ErasedNames{Kept: KeptNames{Written: 1}})
+
+	db.nowSecs += 600
+	db.apply(&Entry{Kind: KindTick})
 	db.wantSweep(ErasedNames{Kept: KeptNames{LabelSetsWithValues: 1}})
 }
 

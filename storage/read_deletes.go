@@ -25,7 +25,7 @@ func eachDeleteRow(tx *bbolt.Tx, s *state, prefix []byte, visit func(*deleteReco
 	}
 
 	cursor := table.Cursor()
-	key, _ := cursor.Seek(slices.Concat(prefix, bytes.Repeat([]byte{0xff}, 17)))
+	key, _ := cursor.Seek(slices.Concat(prefix, bytes.Repeat([]byte{0xff}, deleteKeyBytes)))
 	previous := cursor.Prev
 	if key == nil {
 		previous = cursor.Last
@@ -47,11 +47,20 @@ func eachDeleteRow(tx *bbolt.Tx, s *state, prefix []byte, visit func(*deleteReco
 	return nil
 }
 
-// eachDelete visits the records of a metric name, newest first. For an empty name, it visits all in no order.
-func (v *view) eachDelete(ctx context.Context, name string, visit func(*deleteRecord) error) error {
+// deleteRange selects the records of a metric name, or all if it is the zero value.
+type deleteRange struct {
+	name string
+	// isStored allows a reader to skip the records without a storedSpan. It visits the others newest first.
+	isStored bool
+}
+
+func (v *view) eachDelete(ctx context.Context, of deleteRange, visit func(*deleteRecord) error) error {
 	var prefix []byte
-	if name != "" {
-		prefix = binary.BigEndian.AppendUint64(nil, erasure.Hash(name))
+	if of.name != "" {
+		prefix = binary.BigEndian.AppendUint64(nil, erasure.Hash(of.name))
+		if of.isStored {
+			prefix = append(prefix, 1)
+		}
 	}
 
 	for _, r := range slices.Backward(slices.Concat(v.heads[0].deletes, v.heads[1].deletes)) {
@@ -64,7 +73,7 @@ func (v *view) eachDelete(ctx context.Context, name string, visit func(*deleteRe
 
 	old := v.snapshotState.oldDeletes
 	for i, d := range slices.Backward(old) {
-		if name == "" || erasure.StandsFor(window.Metric(d.Metric).Name(), name) {
+		if of.name == "" || erasure.StandsFor(window.Metric(d.Metric).Name(), of.name) {
 			if err := visit(new(old.record(i))); err != nil {
 				return err
 			}

@@ -13,10 +13,11 @@ import (
 
 // deletesOfSelector holds the past spans of the recorded deletes that have one selector.
 type deletesOfSelector struct {
-	namesLabels    bool
-	byNode         map[string][]window.Span
-	byPattern      []spanOfNodes
-	endForAllNodes int64 // the latest end of those without a list of nodes
+	namesLabels bool
+	byNode      map[string][]window.Span
+	byPattern   []spanOfNodes
+	// These are the latest end of those without a list of nodes, and the same without those that may be widened.
+	endForAllNodes, certainEnd int64
 }
 
 type spanOfNodes struct {
@@ -36,12 +37,21 @@ func (d *deletesOfSelector) add(deletion *Deletion) {
 	if nodes.All() {
 		d.endForAllNodes = max(d.endForAllNodes, deletion.Span.To)
 	}
+	if nodes.All() && !deletion.Span.Empty() {
+		d.certainEnd = max(d.certainEnd, deletion.Span.To)
+	}
 }
 
-// isMeantFor reports whether the deletes were meant for a label set that they select and that began at a time. A delete
-// of a whole name was not meant for the label sets that began later.
-func (d *deletesOfSelector) isMeantFor(began int64) bool {
-	return d.namesLabels || began <= d.endForAllNodes+maxLiveGapSeconds
+// wasDeleted reports whether a delete was meant for a metric that began at a time. The delete of a whole name was not meant
+// for the label sets that began later. If it may be widened, it was probably not meant for those that still have values.
+func (s *nameScanner) wasDeleted(metric uint32, began int64) bool {
+	return slices.ContainsFunc(s.deletes[metric], func(d *deletesOfSelector) bool {
+		end := d.certainEnd
+		if s.emptyMetrics.Has(metric) {
+			end = d.endForAllNodes
+		}
+		return d.namesLabels || began <= end+maxLiveGapSeconds
+	})
 }
 
 // readDeletes finds the deletes of each stored metric, and the node patterns of all deletes.
@@ -52,9 +62,12 @@ func (s *nameScanner) readDeletes() error {
 	}
 
 	filter, nodeFilter := DeleteFilter{Texts: texts}, DeleteFilter{Texts: texts}
-	err = s.eachDelete(s.ctx, "", func(r *deleteRecord) error {
+	err = s.eachDelete(s.ctx, deleteRange{}, func(r *deleteRecord) error {
 		r.Span = r.pastSpan(s.cluster.Tiers.Base())
-		if !r.mayBeWidened() && texts[r.nameHash()] != "" {
+		if r.mayBeWidened() { // it proves no time deleted
+			r.Span.From = r.Span.To
+		}
+		if texts[r.nameHash()] != "" {
 			filter.Add(r.Deletion)
 		}
 		if len(r.Nodes) > 0 {
@@ -85,7 +98,7 @@ func (s *nameScanner) readDeletes() error {
 // readDeletedTexts returns the texts of the metrics whose name has a delete, and of all nodes if a delete lists any.
 func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
 	names, hasNodes := make(map[uint64]bool), false
-	err := s.eachDelete(s.ctx, "", func(r *deleteRecord) error {
+	err := s.eachDelete(s.ctx, deleteRange{}, func(r *deleteRecord) error {
 		names[r.nameHash()] = true
 		hasNodes = hasNodes || len(r.Nodes) > 0
 		return nil
@@ -106,7 +119,7 @@ func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
 }
 
 func (s *nameScanner) indexSelector(sel window.Selector) (*deletesOfSelector, error) {
-	d := &deletesOfSelector{namesLabels: namesLabels(sel), byNode: make(map[string][]window.Span), endForAllNodes: math.MinInt64}
+	d := &deletesOfSelector{namesLabels: namesLabels(sel), byNode: make(map[string][]window.Span), endForAllNodes: math.MinInt64, certainEnd: math.MinInt64}
 	return d, s.eachOfSelector(s.ctx, sel, func(sets labelSets, positions *rows.NodeSet) error {
 		for position := range positions.All {
 			number := sets.numberAt(position)

@@ -147,7 +147,7 @@ func (d *contentHasher) writeDeletes() error {
 	}
 
 	var sum uint64
-	err := d.view.eachDelete(d.ctx, "", func(r *deleteRecord) error {
+	err := d.view.eachDelete(d.ctx, deleteRange{}, func(r *deleteRecord) error {
 		if r.serial > 0 {
 			r.storedFrom = 0 // without steps, it depends on the member's catalogue
 			sum += erasure.Hash(string(r.append(r.key())))

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"encoding/binary"
 	"math"
 	"slices"
@@ -14,7 +15,7 @@ import (
 // deleteRecord is a row of rows.TableDeletes. Without it, deleted values would look like values that never arrived, which
 // an import and PromQL take from Prometheus. It is never changed or dropped. The key and the value are:
 //
-//	u64 BE hash of the metric name . u64 BE (serial + 2^63)
+//	u64 BE hash of the metric name . u8 1 if it has a storedSpan, else 0 . u64 BE (serial + 2^63)
 //	see Deletion.append . see Deletion.appendWords . zigzag clock (ms) . zigzag stored from (s)
 type deleteRecord struct {
 	// Deletion has the window as it was logged, and only hashes of its texts; see Deletion.Hide.
@@ -22,7 +23,7 @@ type deleteRecord struct {
 	// serial counts the deletes of ClusterFormat11 from 1. It is negative for an entry of oldDeleteList.
 	serial  int64
 	clockMs int64
-	// storedFrom is the time at which the selected metrics began, or window.MaxTime if there were none.
+	// storedFrom is the time at which the selected metrics began, or window.MaxTime if none had begun in the window.
 	storedFrom int64
 }
 
@@ -46,8 +47,14 @@ func (r *deleteRecord) nameHash() uint64 {
 	return hash
 }
 
+const deleteKeyBytes = 17
+
 func (r *deleteRecord) key() []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, r.nameHash()), uint64(r.serial-math.MinInt64))
+	key := append(binary.BigEndian.AppendUint64(nil, r.nameHash()), 0)
+	if r.storedFrom != window.MaxTime {
+		key[8] = 1
+	}
+	return binary.BigEndian.AppendUint64(key, uint64(r.serial-math.MinInt64))
 }
 
 func (r *deleteRecord) append(b []byte) []byte {
@@ -62,10 +69,11 @@ func parseDeleteRecord(key, payload []byte) (deleteRecord, error) {
 	d.clockMs = r.Varint("clock")
 	d.storedFrom = r.Varint("start of the metrics")
 
-	if len(key) != 16 || binary.BigEndian.Uint64(key) != d.nameHash() {
+	if len(key) == deleteKeyBytes {
+		d.serial = int64(binary.BigEndian.Uint64(key[9:])) + math.MinInt64
+	}
+	if !bytes.Equal(key, d.key()) {
 		r.Fail("the key is not that of the record")
-	} else {
-		d.serial = int64(binary.BigEndian.Uint64(key[8:])) + math.MinInt64
 	}
 	return d, r.Done()
 }
@@ -93,7 +101,10 @@ func (sm *stateMachine) recordDelete(c *removalCommand, storedFrom int64) {
 		return
 	}
 
-	r.Deletion = r.Hide()
+	if r.storedSpan(sm.cluster.Tiers.Base()).Empty() {
+		r.storedFrom = window.MaxTime
+	}
+	r.Deletion = r.hideWith(erasure.Token)
 	s.deleteSerial = r.serial
 	sm.addDeleteRecord(r)
 }

@@ -48,7 +48,7 @@ func TestOldDeletes_Encoding(t *testing.T) {
 func TestDeleteRecord_Encoding(t *testing.T) {
 	d := Deletion{Metric: "abc", Nodes: []string{"aB-c*"}, Span: spanOf(10, 30)}
 	r := deleteRecord{Deletion: d.Hide(), serial: 5, clockMs: 1, storedFrom: -1}
-	want := "ba7816bf8f01cfea" + "8000000000000005" +
+	want := "ba7816bf8f01cfea" + "01" + "8000000000000005" +
 		"17" + hex.EncodeToString([]byte("erased_ba7816bf8f01cfea")) + "1414" + "01" + "04e390802a" +
 		"00" + "01" + "8068" + "0431302d31" + "b5d4045c3f466fa9" + "02" + "01"
 	if got := hex.EncodeToString(r.append(r.key())); got != want {
@@ -57,7 +57,7 @@ func TestDeleteRecord_Encoding(t *testing.T) {
 	if got, err := parseDeleteRecord(r.key(), r.append(nil)); err != nil || !reflect.DeepEqual(got, r) {
 		t.Errorf("parseDeleteRecord = %+v, %v, want %+v", got, err, r)
 	}
-	if _, err := parseDeleteRecord(make([]byte, 16), r.append(nil)); err == nil {
+	if _, err := parseDeleteRecord(make([]byte, deleteKeyBytes), r.append(nil)); err == nil {
 		t.Error("parseDeleteRecord accepts the key of another name")
 	}
 
@@ -145,6 +145,36 @@ func TestDeletes_BlockTheirWholeWindowUpToTheirTime(t *testing.T) {
 	}
 }
 
+func TestDelete_OfAValueThatLooksLikeAToken(t *testing.T) {
+	db := newErasureDB(t)
+	lookalike := fmt.Sprintf(`lat{user=%q}`, erasure.Token("bob"))
+	db.delete(lookalike)
+	if !db.isBlocked(lookalike, "web") || db.isBlocked(`lat{user="bob"}`, "web") {
+		t.Errorf("the delete of %s does not block exactly that label set", lookalike)
+	}
+}
+
+// Each PromQL query with an upstream calls Exclusions.
+func TestEachDelete_CanSkipTheDeletesThatSelectedNothing(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat web")
+	db.delete("lat")
+	db.delete(`lat{user="unknown"}`)
+	for range 2 {
+		var serials []int64
+		err := db.readCatalogue(ctx, func(v *view) error {
+			return v.eachDelete(ctx, deleteRange{name: "lat", isStored: true}, func(r *deleteRecord) error {
+				serials = append(serials, r.serial)
+				return nil
+			})
+		})
+		if err != nil || !slices.Equal(serials, []int64{1}) {
+			t.Errorf("eachDelete visits the serials %v (%v), want only 1", serials, err)
+		}
+		mustFlush(t, db.DB)
+	}
+}
+
 func TestExclusions_ChangeWithEachDeleteOfTheNameOnly(t *testing.T) {
 	db := newErasureDBOf(t, ClusterFormat10)
 	db.write("lat web", "other web")
@@ -174,7 +204,7 @@ func TestExclusions_ChangeWithEachDeleteOfTheNameOnly(t *testing.T) {
 }
 
 // A release up to 0.11.0 may have made this entry from the deletes of other label sets.
-func TestOldDelete_OfAWholeNameOnlyBlocksImports(t *testing.T) {
+func TestOldDelete_OfAWholeNameErasesNothing(t *testing.T) {
 	db := newErasureDBOf(t, ClusterFormat10)
 	db.write(`lat{user="a"} web`)
 	db.report(`lat{user="idle"}`, "web", false)
@@ -182,7 +212,8 @@ func TestOldDelete_OfAWholeNameOnlyBlocksImports(t *testing.T) {
 	db.appliedState.oldDeletes = oldDeleteList{{Metric: "lat{*}", Span: spanOf(0, db.nowSecs)}}
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat11})
 
-	db.wantSweep(ErasedNames{})
+	// The idle label set may have been deleted, so it counts as kept.
+	db.wantSweep(ErasedNames{Kept: KeptNames{LabelSetsWithValues: 1}})
 	if !db.isBlocked(`lat{user="b"}`, "web") {
 		t.Error("the old delete does not block an import")
 	}

@@ -59,6 +59,15 @@ func (d *Deletion) HasHashes() bool {
 // Hide returns a copy of d that has a token for each name, label value and node, and no words in its patterns. It leaves
 // the tokens that d has already. DeleteFilter undoes it.
 func (d *Deletion) Hide() Deletion {
+	return d.hideWith(func(text string) string {
+		if _, isToken := erasure.ParseToken(text); isToken {
+			return text
+		}
+		return erasure.Token(text)
+	})
+}
+
+func (d *Deletion) hideWith(tokenOf func(string) string) Deletion {
 	hidden := *d
 	if len(d.MetricWords) == 0 {
 		hidden.Metric, hidden.MetricWords = erasure.HideInSelector(d.Metric)
@@ -66,12 +75,7 @@ func (d *Deletion) Hide() Deletion {
 	if len(d.NodeWords) == 0 {
 		hidden.Nodes, hidden.NodeWords = erasure.HideInNodes(d.Nodes)
 	}
-	return hidden.replaceTexts(func(text string) string {
-		if _, isToken := erasure.ParseToken(text); isToken {
-			return text
-		}
-		return erasure.Token(text)
-	})
+	return hidden.replaceTexts(tokenOf)
 }
 
 func (d *Deletion) replaceTexts(replace func(string) string) Deletion {

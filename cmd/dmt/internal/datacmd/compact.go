@@ -267,7 +267,7 @@ func noteErasure(w io.Writer, results []*dmtv1.CompactResponse) {
 	noteKept(total.KeptLabelSetsWithValues, "label set", "with values outside a delete; to erase a name, delete it without a window or --node")
 	noteKept(total.KeptNodesWithValues, "node", "with values outside a delete; to erase a name, delete the node in every metric without a window")
 	noteKept(total.KeptQuarantined, "deleted name", `that a quarantine holds; find it with "dmt quarantine", end it with "dmt release"`)
-	noteKept(total.KeptWritten, "deleted name", "that a sender still uses; stop the sender, delete again")
+	noteKept(total.KeptWritten, "deleted name", "that a sender still uses; to erase it, stop the sender, delete it without a window")
 }
 
 // compactionReporter returns a callback that reports a change in the member's state as progress.

@@ -22,15 +22,15 @@ type exclusion struct {
 }
 
 // keys returns texts of which each series that x selects has one: its node, a value of a shared label, or "".
-func (x *exclusion) keys(sharedNames []string) []string {
+func (x *exclusion) keys(sel window.Selector, sharedNames []string) []string {
 	if ids, isExact := x.nodes.Exact(); isExact {
 		return ids
 	}
 
 	key := ""
-	for _, c := range x.conditions {
-		value, ok := c.Equals()
-		if ok && len(value) > len(key) && slices.Contains(sharedNames, strings.TrimPrefix(c.Label(), window.ResourcePrefix)) {
+	for _, c := range sel.Open().Conditions() {
+		name := strings.TrimPrefix(c.Label(), window.ResourcePrefix)
+		if value, ok := c.Equals(); ok && len(value) > len(key) && name != NodeLabel && slices.Contains(sharedNames, name) {
 			key = value
 		}
 	}
@@ -86,7 +86,7 @@ func (s *surveyor) readExclusions(latest []storage.Ruling, span window.Span) err
 			}
 		}
 		s.exclusions = append(s.exclusions, x)
-		for _, key := range x.keys(s.sharedNames) {
+		for _, key := range x.keys(sel, s.sharedNames) {
 			s.exclusionsByKey[key] = append(s.exclusionsByKey[key], i)
 		}
 	}
