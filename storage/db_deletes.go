@@ -49,13 +49,21 @@ func (db *DB) HasDeletes() bool {
 	return db.appliedState.deleteRowCount > 0 || len(db.appliedState.oldDeletes) > 0
 }
 
-// EachDelete visits the recorded deletes of a metric name that overlap a span, or those of all names if it is empty. They
-// are in the form of Deletion.Hide. Their spans leave out the time before the metrics began, and after the delete.
+// EachDelete visits the recorded deletes of a metric name that overlap a span, newest first. They are in the form of
+// Deletion.Hide. Their spans leave out the time before the metrics began, and after the delete.
 func (db *DB) EachDelete(ctx context.Context, name string, span window.Span, visit func(Deletion)) error {
 	return db.eachStoredDelete(ctx, name, func(r *deleteRecord) error {
-		if r.Span.Overlaps(span) {
+		if r.Span.From = max(r.Span.From, r.storedFrom); r.Span.Overlaps(span) {
 			visit(r.Deletion)
 		}
+		return nil
+	})
+}
+
+// EachDeleteOfAnyName is EachDelete for all names and all time, but the spans begin with their windows.
+func (db *DB) EachDeleteOfAnyName(ctx context.Context, visit func(Deletion)) error {
+	return db.eachStoredDelete(ctx, "", func(r *deleteRecord) error {
+		visit(r.Deletion)
 		return nil
 	})
 }
@@ -68,22 +76,24 @@ func (db *DB) Exclusions(ctx context.Context, name string) ([]Ruling, error) {
 	list = slices.DeleteFunc(list, func(r Ruling) bool { return !r.isActive() || window.Metric(r.Metric).Name() != name })
 
 	_, err := wasFound(db.eachStoredDelete(ctx, name, func(r *deleteRecord) error {
+		r.Span.From = max(r.Span.From, r.storedFrom)
 		list = append(list, Ruling{Quarantine: Quarantine{Deletion: r.Deletion}, Index: uint64(r.serial)})
 		return errFound
 	}))
 	return list, err
 }
 
-// eachStoredDelete visits the records that have a storedSpan, with that span.
+// eachStoredDelete visits the records that have a storedSpan, with their pastSpan.
 func (db *DB) eachStoredDelete(ctx context.Context, name string, visit func(*deleteRecord) error) error {
 	if !db.HasDeletes() {
 		return nil
 	}
 	return db.readCatalogue(ctx, func(v *view) error {
 		return v.eachDelete(ctx, deleteRange{name: name, isStored: true}, func(r *deleteRecord) error {
-			if r.Span = r.storedSpan(v.cluster.Tiers.Base()); r.Span.Empty() {
+			if r.storedFrom == window.MaxTime {
 				return nil
 			}
+			r.Span = r.pastSpan(v.cluster.Tiers.Base())
 			return visit(r)
 		})
 	})

@@ -139,6 +139,12 @@ func TestDeletes_BlockTheirWholeWindowUpToTheirTime(t *testing.T) {
 		}
 	}
 
+	// A salvage lists the whole window, or its command would not block the import.
+	var spans []window.Span
+	if err := db.EachDeleteOfAnyName(ctx, func(d Deletion) { spans = append(spans, d.Span) }); err != nil || !slices.Equal(spans, []window.Span{spanOf(from, db.nowSecs+10)}) {
+		t.Errorf("EachDeleteOfAnyName visits %v (%v), want the window of the stored name", spans, err)
+	}
+
 	// PromQL still takes a name from the upstream that the cluster never had.
 	if list, err := db.Exclusions(ctx, "never_stored"); err != nil || len(list) > 0 {
 		t.Errorf("Exclusions = %v, %v, want none", list, err)
