@@ -58,6 +58,7 @@ type DB struct {
 
 	totalsPolicy         totalsPolicy
 	totalsBuilderTxCount atomic.Int64 // number of transactions that the totals builder has started
+	hasRecentRemoval     atomic.Bool  // since the last periodic flush
 
 	keepsLayout         bool  // see Options.KeepLayout
 	archiveMemoryBytes  int64 // see Options.ArchiveMemoryBytes

@@ -41,6 +41,9 @@ func (db *DB) Apply(e *Entry) ([]Outcome, error) {
 	}
 
 	hasQueuedRemoval := len(db.currentHead.segmentsBeforeRemovals) > removals
+	if hasQueuedRemoval {
+		db.hasRecentRemoval.Store(true)
+	}
 	if needsImmediateFlush(e, format, hasQueuedRemoval, db.flushInterval) {
 		db.requestFlush()
 	}

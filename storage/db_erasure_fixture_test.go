@@ -31,7 +31,11 @@ type erasureDB struct {
 func newErasureDB(t testing.TB) *erasureDB { return newErasureDBOf(t, latestClusterFormat) }
 
 func newErasureDBOf(t testing.TB, format ClusterFormat) *erasureDB {
-	db := &erasureDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), manualFlush(t)), t: t, nowSecs: window.TenSeconds.Floor(epoch.Unix())}
+	return openErasureDB(t, format, manualFlush(t))
+}
+
+func openErasureDB(t testing.TB, format ClusterFormat, o Options) *erasureDB {
+	db := &erasureDB{DB: mustOpen(t, filepath.Join(t.TempDir(), "state.db"), o), t: t, nowSecs: window.TenSeconds.Floor(epoch.Unix())}
 	db.totalsPolicy = eagerTotals
 	cluster := testCluster()
 	cluster.Format = format

@@ -175,6 +175,7 @@ func (db *DB) flushLoop() {
 		staggered = time.After(cmp.Or(db.firstFlushDelay, db.flushInterval))
 	}
 	onTick := func() {
+		db.hasRecentRemoval.Store(false)
 		if db.shouldDeferFlush() {
 			db.premergeLargeBuckets()
 		} else if db.hasDataToFlush() {
@@ -190,6 +191,11 @@ func (db *DB) flushLoop() {
 			return
 		case <-db.flushRequests:
 			_ = db.Flush(context.Background()) // a failed flush has already been reported
+
+			// The next removal would wait for the builder, and then undo its work.
+			if db.hasRecentRemoval.Load() {
+				buildUntil = 0
+			}
 		case <-staggered:
 			tick = time.Tick(db.flushInterval)
 			onTick()

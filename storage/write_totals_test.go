@@ -341,3 +341,26 @@ func TestTotals_AreNotBuiltBetweenTheStepsOfADelete(t *testing.T) {
 		t.Errorf("buildTotals = %v and leaves %d sets unbuilt, want it to wait", err, db.Stats().UnbuiltTotals)
 	}
 }
+
+// Each delete of a series would wait for a rebuild that the next one undoes.
+func TestTotals_AreRebuiltAtThePeriodicFlushAfterADelete(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := manualFlush(t)
+		o.FlushEvery = time.Second
+		db := openErasureDB(t, latestClusterFormat, o)
+		db.writeGrid("lat", `user="a"`)
+		time.Sleep(10*time.Second + time.Millisecond)
+
+		before := db.totalsBuilderTxCount.Load()
+		db.delete(`lat{user="a",*}`)
+		synctest.Wait()
+		if got := db.totalsBuilderTxCount.Load() - before; got != 0 || db.Removing() > 0 {
+			t.Errorf("the builder has run %d transactions, and %d removals are pending, want none", got, db.Removing())
+		}
+
+		time.Sleep(2 * time.Second)
+		if db.totalsBuilderTxCount.Load() == before {
+			t.Error("the builder has not run after a periodic flush")
+		}
+	})
+}
