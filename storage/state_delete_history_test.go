@@ -16,6 +16,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/replay"
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -394,5 +395,33 @@ func BenchmarkSweep(b *testing.B) {
 				}
 			})
 		}
+	}
+}
+
+// client/testdata/released/make-deletes.sh describes the sample.
+func TestReleased_DeletesKeepTheirEffect(t *testing.T) {
+	dir := testenv.Unpack(t, "../client/testdata/released/edfd3f51-deletes.tar.gz")
+	db := &erasureDB{DB: mustOpen(t, filepath.Join(dir, "backup.db"), manualFlush(t)), t: t}
+
+	check := func(when string) {
+		for _, round := range []string{"erased", "clear"} {
+			for series, want := range map[[2]string]bool{
+				{round + "-ann", "web"}: true, {round + "-bob@new.org", "web"}: true, {"kept", round + "-pod-2"}: true,
+				{"kept", "web"}: false, {round + "-bob", "web"}: false,
+			} {
+				if got := db.isBlocked(fmt.Sprintf("lat{user=%q}", series[0]), series[1]); got != want {
+					t.Errorf("%s: the import of %v is blocked: %v, want %v", when, series, got, want)
+				}
+			}
+		}
+	}
+	check("at format 10")
+
+	index, term := db.Applied()
+	mustApply(t, db.DB, &Entry{Index: index + 1, Term: term, Kind: KindFormat, Format: ClusterFormat11})
+	db.DB = reopen(t, db.DB)
+	check("at format 11")
+	if r, err := db.Check(ctx, nil); err != nil || len(r.Damaged) > 0 {
+		t.Errorf("Check = %v, %v", r.Damaged, err)
 	}
 }

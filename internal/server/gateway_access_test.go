@@ -12,6 +12,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server"
@@ -194,5 +195,56 @@ func TestGateway_TLSNeedsAToken(t *testing.T) {
 		secret := newAuthClient(t, member.Addr(), withCertificate).createToken(t, &dmtv1.Token{Name: "admin", Role: "admin"})
 		f(newAuthClient(t, g.Addr(), ca.Client()).withToken(secret), "")
 		f(newAuthClient(t, g.Addr(), nil).withToken(secret), api.ReasonNeedsTLS)
+	})
+}
+
+// A gateway of 0.11.0 expects all deletes with the names. A limited token gets none, because they may describe other nodes.
+func TestRead_ListsDeletesOnlyForAnUnlimitedToken(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		c := startCluster(t, 1)
+		admin := newAuthClient(t, c.Addr(0), nil)
+		nodes := []string{"a", "b", "c"}
+		for _, node := range nodes {
+			addAt(t, c, "lat", node, time.Now().Unix()-60, 1)
+		}
+		admin = admin.withToken(shareToken(t, &dmtv1.Token{Name: "admin", Role: "admin"}, admin))
+		limited := admin.withToken(shareToken(t, &dmtv1.Token{Name: "limited", Role: "read", Metrics: []string{"lat"}}, admin))
+		for _, node := range nodes {
+			messageOf(admin.tracker().Delete(t.Context(), &dmtv1.DeleteRequest{Metric: "lat", Nodes: []string{node}}))
+		}
+
+		f := func(caller authClient, req *dmtv1.ReadRequest, want int) {
+			t.Helper()
+			member := dmtv1connect.NewFederationClient(&http.Client{Transport: caller}, caller.baseURL)
+			begun := messageOf(member.Begin(t.Context(), new(dmtv1.BeginRequest)))
+			req.Kind, req.Filter = dmtv1.ReadRequest_NAMES, &dmtv1.SeriesFilter{Names: &dmtv1.Texts{Texts: []string{"lat"}}}
+			req.ClusterId, req.Grid, req.Precision = begun.GetClusterId(), begun.GetRetained(), begun.GetPrecision()
+			if req.GetDeletes() {
+				req.Filter.Span = &dmtv1.TimeSpan{From: 0, To: time.Now().Unix()}
+			}
+
+			deleted := make(map[string]bool)
+			stream := messageOf(member.Read(t.Context(), req))
+			for stream.Receive() {
+				list := stream.Msg().GetHead().GetNotes()["lat"].GetExclusions()
+				for _, row := range stream.Msg().GetRows() {
+					list = append(list, row.GetDelete())
+				}
+				for _, d := range list {
+					for _, node := range d.GetNodes() {
+						deleted[node] = true
+					}
+				}
+			}
+			if err := stream.Err(); err != nil || len(deleted) != want {
+				t.Errorf("Read(%v) has the deletes of %v (%v), want %d", req, deleted, err, want)
+			}
+		}
+		f(admin, &dmtv1.ReadRequest{}, 3)
+		f(admin, &dmtv1.ReadRequest{NewestDelete: true}, 1)
+		f(admin, &dmtv1.ReadRequest{Deletes: true}, 3)
+		f(limited, &dmtv1.ReadRequest{}, 0)
+		f(limited, &dmtv1.ReadRequest{Deletes: true}, 0)
 	})
 }
