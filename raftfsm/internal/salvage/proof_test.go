@@ -282,6 +282,16 @@ func TestProve_FindsWhatRemains(t *testing.T) {
 		})
 		w.delete(&w.old)
 	})
+	f("a lost end of a quarantine, beside another that its release would open", "ruling, ruling", func(w *proofWorld) {
+		ofNode := storage.Quarantine{Deletion: storage.Deletion{Metric: "v{*}", Nodes: []string{"a"}, Span: allOfM.Span}}
+		ofLabel := storage.Quarantine{Deletion: storage.Deletion{Metric: `v{env="dev",*}`, Span: allOfM.Span}}
+		w.both(func(h *clusterFork) {
+			h.apply(w.t, storage.Entry{Kind: storage.KindFormat, Format: storage.ClusterFormat11})
+			h.apply(w.t, storage.Entry{Kind: storage.KindQuarantine, Quarantine: &ofNode})
+			h.apply(w.t, storage.Entry{Kind: storage.KindQuarantine, Quarantine: &ofLabel})
+		})
+		w.old.apply(w.t, storage.Entry{Kind: storage.KindDelete, Deletion: &ofLabel.Deletion})
+	})
 
 	secure := func(w *proofWorld) {
 		w.both(func(h *clusterFork) { w.setToken(h, "admin", 1); w.setToken(h, "ci", 2) })
