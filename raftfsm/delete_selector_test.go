@@ -26,7 +26,7 @@ type removalScript struct {
 func (s *removalScript) run(ctx context.Context, command string) (Deleted, error) {
 	words := strings.Fields(command)
 	d := Delete{Metric: window.Metric(words[1]), Align: window.Strict, AllowCoarsening: true}
-	hour := int64(testStart) / 3600 * 3600
+	hour := testStart / 3600 * 3600
 	for _, word := range words[2:] {
 		switch word {
 		case "early":

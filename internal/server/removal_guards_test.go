@@ -68,6 +68,13 @@ func TestRemoval_RejectsAnExceptionThatSparesNothing(t *testing.T) {
 		// The exceptions on one label may overlap.
 		plan(`service="pay",env!="prod",env!~"pr.*"`, "*", `"lost"`)
 
+		// So may those for one value under a renamed label, as the error for the old label advises.
+		m.add(`shop{service="move",env="prod",environment="prod"}`, "move-1", "1m")
+		m.add(`shop{service="move",environment="prod"}`, "move-1", "1m")
+		m.add(`shop{service="move",env="dev"}`, "move-1", "1m")
+		plan(`service="move",env!="prod"`, "*", "Add an exception for them")
+		plan(`service="move",env!="prod",environment!="prod"`, "*", `"lost"`)
+
 		// Values that have lost their labels may be those to spare.
 		m.add(`shop{overflow="true"}`, "pay-1", "1m")
 		plan(`env!="prod"`, "pay-1", "have lost their labels")
