@@ -6,9 +6,11 @@ import (
 	"context"
 	"encoding/binary"
 	"slices"
+	"strings"
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -136,4 +138,31 @@ func (f *DeleteFilter) needsMissingWord(d *Deletion) bool {
 	return len(d.MetricWords) > 0 && slices.ContainsFunc(parseSelector(window.Metric(d.Metric)).Conditions(), func(c window.Condition) bool {
 		return d.MetricWords.AreNeededBy(c) && !(f.IgnoresOtherLabels && erasure.HasToken(c.Label()))
 	})
+}
+
+// mergedDeletes holds the deletes that have one selector and one list of nodes. A scheduled job may have made thousands.
+type mergedDeletes struct {
+	selector string
+	nodes    window.NodeMatcher
+	spans    spanset.Set
+	end      int64 // the latest of any, even if its span is empty
+}
+
+// revealMerged is Reveal for a reader that needs only the deleted time of each series.
+func (f *DeleteFilter) revealMerged() (merged []*mergedDeletes) {
+	deletes := f.Reveal()
+	slices.SortFunc(deletes, func(a, b Deletion) int {
+		return cmp.Or(strings.Compare(a.Metric, b.Metric), slices.Compare(a.Nodes, b.Nodes), cmp.Compare(a.Span.From, b.Span.From))
+	})
+
+	for i, d := range deletes {
+		if i == 0 || d.Metric != deletes[i-1].Metric || !slices.Equal(d.Nodes, deletes[i-1].Nodes) {
+			nodes, _ := window.CompileNodes(d.Nodes) // Check has validated the patterns
+			merged = append(merged, &mergedDeletes{selector: d.Metric, nodes: nodes, end: d.Span.To})
+		}
+		m := merged[len(merged)-1]
+		m.spans = spanset.Add(m.spans, d.Span)
+		m.end = max(m.end, d.Span.To)
+	}
+	return merged
 }

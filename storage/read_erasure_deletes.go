@@ -11,34 +11,28 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// deletesOfSelector holds the past spans of the recorded deletes that have one selector.
+// deletesOfSelector holds the recorded deletes that have one selector, with their past spans.
 type deletesOfSelector struct {
 	namesLabels bool
-	byNode      map[string][]window.Span
-	byPattern   []spanOfNodes
+	byNode      map[string][]*mergedDeletes
+	byPattern   []*mergedDeletes
 	// These are the latest end of those without a list of nodes, and the same without those that may be widened.
 	endForAllNodes, certainEnd int64
 }
 
-type spanOfNodes struct {
-	window.Span
-	nodes window.NodeMatcher
-}
-
-func (d *deletesOfSelector) add(deletion *Deletion) {
-	nodes, _ := window.CompileNodes(deletion.Nodes) // Check has validated the patterns
-	ids, isExact := nodes.Exact()
+func (d *deletesOfSelector) add(m *mergedDeletes) {
+	ids, isExact := m.nodes.Exact()
 	for _, id := range ids {
-		d.byNode[id] = append(d.byNode[id], deletion.Span)
+		d.byNode[id] = append(d.byNode[id], m)
 	}
 	if !isExact {
-		d.byPattern = append(d.byPattern, spanOfNodes{deletion.Span, nodes})
+		d.byPattern = append(d.byPattern, m)
 	}
-	if nodes.All() {
-		d.endForAllNodes = max(d.endForAllNodes, deletion.Span.To)
+	if m.nodes.All() {
+		d.endForAllNodes = max(d.endForAllNodes, m.end)
 	}
-	if nodes.All() && !deletion.Span.Empty() {
-		d.certainEnd = max(d.certainEnd, deletion.Span.To)
+	if m.nodes.All() && len(m.spans) > 0 {
+		d.certainEnd = max(d.certainEnd, m.spans[len(m.spans)-1].To)
 	}
 }
 
@@ -84,13 +78,13 @@ func (s *nameScanner) readDeletes() error {
 
 	s.deletes = make(map[uint32][]*deletesOfSelector)
 	bySelector := make(map[string]*deletesOfSelector)
-	for _, d := range filter.Reveal() {
-		if bySelector[d.Metric] == nil {
-			if bySelector[d.Metric], err = s.indexSelector(parseSelector(window.Metric(d.Metric))); err != nil {
+	for _, d := range filter.revealMerged() {
+		if bySelector[d.selector] == nil {
+			if bySelector[d.selector], err = s.indexSelector(parseSelector(window.Metric(d.selector))); err != nil {
 				return err
 			}
 		}
-		bySelector[d.Metric].add(&d)
+		bySelector[d.selector].add(d)
 	}
 	return nil
 }
@@ -119,7 +113,7 @@ func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
 }
 
 func (s *nameScanner) indexSelector(sel window.Selector) (*deletesOfSelector, error) {
-	d := &deletesOfSelector{namesLabels: namesLabels(sel), byNode: make(map[string][]window.Span), endForAllNodes: math.MinInt64, certainEnd: math.MinInt64}
+	d := &deletesOfSelector{namesLabels: namesLabels(sel), byNode: make(map[string][]*mergedDeletes), endForAllNodes: math.MinInt64, certainEnd: math.MinInt64}
 	return d, s.eachOfSelector(s.ctx, sel, func(sets labelSets, positions *rows.NodeSet) error {
 		for position := range positions.All {
 			number := sets.numberAt(position)
@@ -129,26 +123,27 @@ func (s *nameScanner) indexSelector(sel window.Selector) (*deletesOfSelector, er
 	}, "", rows.ShadowMark)
 }
 
-// findDeletedTime returns the time that the deletes have covered for a series.
-func (s *nameScanner) findDeletedTime(metric uint32, node string) (deleted spanset.Set) {
+// isSeriesDeleted reports whether a series was live only in its deleted time, so that no other result depends on it. A later
+// span that has only an end marker does not count, because a stopped sender leaves one.
+func (s *nameScanner) isSeriesDeleted(metric uint32, node string, spans []rows.LiveSpan) bool {
+	var deleted []spanset.Set
 	for _, d := range s.deletes[metric] {
-		for _, span := range d.byNode[node] {
-			deleted = spanset.Add(deleted, span)
-		}
-		for _, p := range d.byPattern {
-			if p.nodes.Match(node) {
-				deleted = spanset.Add(deleted, p.Span)
+		for _, m := range slices.Concat(d.byNode[node], d.byPattern) {
+			if len(m.spans) > 0 && m.nodes.Match(node) {
+				deleted = append(deleted, m.spans)
 			}
 		}
 	}
-	return deleted
-}
 
-// coversLiveSpans reports whether a series was live only in its deleted time, so that no other result depends on it. A
-// later span that has only an end marker does not count, because a stopped sender leaves one.
-func (s *nameScanner) coversLiveSpans(deleted spanset.Set, spans []rows.LiveSpan) bool {
-	return len(deleted) > 0 && !slices.ContainsFunc(spans, func(span rows.LiveSpan) bool {
-		isLaterEndMarker := span.First == span.Last && span.Signal == rows.SignalEnd && !span.Reported && span.First >= deleted[0].From
-		return !isLaterEndMarker && len(spanset.Subtract(spanset.Set{liveTimeOfSpan(span, s.cluster.Tiers.Base())}, deleted)) > 0
+	return !slices.ContainsFunc(spans, func(span rows.LiveSpan) bool {
+		isEndMarker := span.First == span.Last && span.Signal == rows.SignalEnd && !span.Reported
+		rest := spanset.Set{liveTimeOfSpan(span, s.cluster.Tiers.Base())}
+		for _, set := range deleted {
+			if isEndMarker && span.First >= set[0].From {
+				return false
+			}
+			rest = spanset.Subtract(rest, set)
+		}
+		return len(rest) > 0
 	})
 }

@@ -152,6 +152,29 @@ func TestDeletes_BlockTheirWholeWindowUpToTheirTime(t *testing.T) {
 	}
 }
 
+// The series of an import share the spans of a scheduled delete, so a further delete of one must not change those.
+func TestDeletes_OfOneSeriesLeaveTheTimeOfAnother(t *testing.T) {
+	db := newErasureDB(t)
+	now := db.nowSecs
+	for _, d := range []Deletion{
+		{Metric: "lat{*}", Span: spanOf(now-100, now-90)},
+		{Metric: "lat{*}", Span: spanOf(now-300, now-290)},
+		{Metric: "lat{*}", Nodes: []string{"b"}, Span: spanOf(now-90, now-80)},
+	} {
+		db.run(&Entry{Kind: KindDelete, Deletion: &d})
+	}
+
+	seams, err := db.SeamsOf(ctx, []replay.SeriesID{{Metric: "lat", Node: "a"}, {Metric: "lat", Node: "b"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i, end := range []int64{now - 90, now - 80} {
+		if want := (spanset.Set{spanOf(now-300, now-290), spanOf(now-100, end)}); !slices.Equal(seams[i].Deleted, want) {
+			t.Errorf("the deleted time of series %d is %v, want %v", i, seams[i].Deleted, want)
+		}
+	}
+}
+
 func TestDelete_OfAValueThatLooksLikeAToken(t *testing.T) {
 	db := newErasureDB(t)
 	lookalike := fmt.Sprintf(`lat{user=%q}`, erasure.Token("bob"))

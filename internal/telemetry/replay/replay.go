@@ -252,5 +252,5 @@ func (s *Series) excludes(start int64) (outcome.Reason, bool) {
 	case start < s.KeptFrom:
 		return ReasonExpired, true
 	}
-	return ReasonDeleted, slices.ContainsFunc(s.Seam.Deleted, func(d window.Span) bool { return d.Contains(start) })
+	return ReasonDeleted, spanset.Overlaps(s.Seam.Deleted, window.Span{From: start, To: start + 1})
 }

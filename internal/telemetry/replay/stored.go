@@ -22,7 +22,7 @@ type Seam struct {
 	HasValues bool
 	// Stored holds the live spans, and the time of any values before and after them.
 	Stored spanset.Set
-	// Deleted is the series' share of the history of deletes.
+	// Deleted is the series' share of the history of deletes. Several series may have the same slice.
 	Deleted spanset.Set
 }
 
