@@ -38,7 +38,8 @@ func (s *removalScript) run(ctx context.Context, command string) (Deleted, error
 		}
 	}
 
-	switch n := s.c.leader().running(); words[0] {
+	n := s.c.leader().running()
+	switch words[0] {
 	case "add":
 		s.seq++
 		b := testBatch(s.t, 1, s.seq, words[2], 1)

@@ -98,7 +98,8 @@ func (o *removalCommand) notAlignedError(requested, aligned window.Span) error {
 	}
 
 	// An open end has no time that would be accepted in its place.
-	switch from, to := window.FormatTime(aligned.From), window.FormatTime(aligned.To); {
+	from, to := window.FormatTime(aligned.From), window.FormatTime(aligned.To)
+	switch {
 	case aligned.To == window.MaxTime:
 		e.Limit = "from " + from + " on"
 	case aligned.From == window.MinTime:

@@ -53,7 +53,8 @@ func (db *DB) HasDeletes() bool {
 // Deletion.Hide. Their spans leave out the time before the metrics began, and after the delete.
 func (db *DB) EachDelete(ctx context.Context, name string, span window.Span, visit func(Deletion)) error {
 	return db.eachStoredDelete(ctx, name, func(r *deleteRecord) error {
-		if r.Span.From = max(r.Span.From, r.storedFrom); r.Span.Overlaps(span) {
+		r.Span.From = max(r.Span.From, r.storedFrom)
+		if r.Span.Overlaps(span) {
 			visit(r.Deletion)
 		}
 		return nil

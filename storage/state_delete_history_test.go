@@ -227,7 +227,8 @@ func TestExclusions_ChangeWithEachDeleteOfTheNameOnly(t *testing.T) {
 		if round == 1 {
 			db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat11})
 		}
-		if mustFlush(t, db.DB); hasChanged() {
+		mustFlush(t, db.DB)
+		if hasChanged() {
 			t.Errorf("round %d: the result has changed without a delete", round)
 		}
 	}
