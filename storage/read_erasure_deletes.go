@@ -89,7 +89,8 @@ func (s *nameScanner) readDeletes() error {
 	return nil
 }
 
-// readDeletedTexts returns the texts of the metrics whose name has a delete, and of all nodes if a delete lists any.
+// readDeletedTexts returns the texts of the metrics whose name has a delete, and of all nodes if a delete lists any. It also
+// sets s.metricsByValue.
 func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
 	names, hasNodes := make(map[uint64]bool), false
 	err := s.eachDelete(s.ctx, deleteRange{}, func(r *deleteRecord) error {
@@ -99,6 +100,7 @@ func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
 	})
 
 	texts := make(erasure.Dictionary)
+	s.metricsByValue = make(map[uint64][]uint32)
 	for node := uint32(0); hasNodes && node < s.fileState.nodeCount; node++ {
 		texts.Add(s.nodes.ID(node))
 	}
@@ -106,14 +108,43 @@ func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
 		var m *metric
 		if m, err = s.metricByNumber(number); err == nil && names[erasure.Hash(m.nameWithLabels().Name())] {
 			texts.AddMetric(m.nameWithLabels())
+			for _, l := range m.nameWithLabels().Labels() {
+				hash := erasure.Hash(l.Value)
+				s.metricsByValue[hash] = append(s.metricsByValue[hash], number)
+			}
 		}
 		err = cmp.Or(err, s.checkAborted(s.ctx))
 	}
 	return texts, err
 }
 
+// maxMetricsOfRareValue is the number of metrics with one label value up to which a sweep matches each of them. A larger
+// value reads more records for a common value, and a smaller one searches the index of the name more often.
+const maxMetricsOfRareValue = 1000
+
 func (s *nameScanner) indexSelector(sel window.Selector) (*deletesOfSelector, error) {
 	d := &deletesOfSelector{namesLabels: namesLabels(sel), byNode: make(map[string][]*mergedDeletes), endForAllNodes: math.MinInt64, certainEnd: math.MinInt64}
+
+	// The archive's index reads a label's values in each chunk, which would be quadratic for the deletes of single users.
+	for _, c := range sel.Open().Conditions() {
+		value, ok := c.Equals()
+		candidates := s.metricsByValue[erasure.Hash(value)]
+		if !ok || value == "" || len(candidates) > maxMetricsOfRareValue {
+			continue
+		}
+
+		for _, number := range candidates {
+			m, err := s.metricByNumber(number)
+			if err != nil {
+				return nil, err
+			}
+			if sel.Match(m.nameWithLabels()) {
+				s.deletes[number] = append(s.deletes[number], d)
+			}
+		}
+		return d, nil
+	}
+
 	return d, s.eachOfSelector(s.ctx, sel, func(sets labelSets, positions *rows.NodeSet) error {
 		for position := range positions.All {
 			number := sets.numberAt(position)
