@@ -115,6 +115,7 @@ func setupScript(env *testscript.Env) error {
 	env.Setenv("DMT_MAX_ROUND_TRIP", testRoundTrip.String())
 	env.Setenv("DMT_TIMEOUT", testTimeout.String())
 	env.Setenv("TZ", "UTC")
+	env.Setenv("MONTH_AGO", time.Now().UTC().AddDate(0, 0, -30).Format(time.DateOnly))
 	env.Values[otlpBegin{}] = time.Now().Add(-5 * time.Minute)
 	return nil
 }
