@@ -113,8 +113,15 @@ func dropNodes(d *Deletion, matchesNone func(pattern string) bool) bool {
 	return hasAllNodes || len(d.Nodes) > 0
 }
 
-// Reveal returns the deletes in the order of Add. Only their selectors may still have tokens and hidden words.
-func (f *DeleteFilter) Reveal() (revealed []Deletion) {
+// RevealedDelete is a delete in which only the selector may still have tokens and hidden words.
+type RevealedDelete struct {
+	Deletion
+	// Needs has lists of label values. Each selected metric of the reader has one from every list.
+	Needs [][]string
+}
+
+// Reveal returns the deletes in the order of Add.
+func (f *DeleteFilter) Reveal() (revealed []RevealedDelete) {
 	var words erasure.Words
 	for _, d := range f.deletes {
 		words = append(append(words, d.MetricWords...), d.NodeWords...)
@@ -123,26 +130,28 @@ func (f *DeleteFilter) Reveal() (revealed []Deletion) {
 
 	for _, d := range f.deletes {
 		d = d.replaceTexts(f.Texts.Reveal)
+		var needs [][]string
+		for _, c := range parseSelector(window.Metric(d.Metric)).Open().Conditions() {
+			if texts, ok := d.MetricWords.NeededTexts(c, found); ok && !(f.IgnoresOtherLabels && erasure.HasToken(c.Label())) {
+				needs = append(needs, texts)
+			}
+		}
+		lacksWord := slices.ContainsFunc(needs, func(texts []string) bool { return len(texts) == 0 })
+
 		d.Metric, d.MetricWords = d.MetricWords.RevealInSelector(d.Metric, found)
 		d.Nodes, d.NodeWords = d.NodeWords.RevealInNodes(d.Nodes, found)
-
-		if dropNodes(&d, d.NodeWords.OccurIn) && !f.needsMissingWord(&d) {
+		if dropNodes(&d, d.NodeWords.OccurIn) && !lacksWord {
 			d.NodeWords = nil
-			revealed = append(revealed, d)
+			revealed = append(revealed, RevealedDelete{d, needs})
 		}
 	}
 	return revealed
 }
 
-func (f *DeleteFilter) needsMissingWord(d *Deletion) bool {
-	return len(d.MetricWords) > 0 && slices.ContainsFunc(parseSelector(window.Metric(d.Metric)).Conditions(), func(c window.Condition) bool {
-		return d.MetricWords.AreNeededBy(c) && !(f.IgnoresOtherLabels && erasure.HasToken(c.Label()))
-	})
-}
-
 // mergedDeletes holds the deletes that have one selector and one list of nodes. A scheduled job may have made thousands.
 type mergedDeletes struct {
 	selector string
+	needs    [][]string // see RevealedDelete
 	nodes    window.NodeMatcher
 	spans    spanset.Set
 	end      int64 // the latest of any, even if its span is empty
@@ -151,14 +160,14 @@ type mergedDeletes struct {
 // revealMerged is Reveal for a reader that needs only the deleted time of each series.
 func (f *DeleteFilter) revealMerged() (merged []*mergedDeletes) {
 	deletes := f.Reveal()
-	slices.SortFunc(deletes, func(a, b Deletion) int {
+	slices.SortFunc(deletes, func(a, b RevealedDelete) int {
 		return cmp.Or(strings.Compare(a.Metric, b.Metric), slices.Compare(a.Nodes, b.Nodes), cmp.Compare(a.Span.From, b.Span.From))
 	})
 
 	for i, d := range deletes {
 		if i == 0 || d.Metric != deletes[i-1].Metric || !slices.Equal(d.Nodes, deletes[i-1].Nodes) {
 			nodes, _ := window.CompileNodes(d.Nodes) // Check has validated the patterns
-			merged = append(merged, &mergedDeletes{selector: d.Metric, nodes: nodes, end: d.Span.To})
+			merged = append(merged, &mergedDeletes{selector: d.Metric, needs: d.Needs, nodes: nodes, end: d.Span.To})
 		}
 		m := merged[len(merged)-1]
 		m.spans = spanset.Add(m.spans, d.Span)

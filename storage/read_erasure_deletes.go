@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
@@ -50,7 +51,8 @@ func (s *nameScanner) wasDeleted(metric uint32, began int64) bool {
 
 // readDeletes finds the deletes of each stored metric, and the node patterns of all deletes.
 func (s *nameScanner) readDeletes() error {
-	texts, err := s.readDeletedTexts()
+	texts := make(erasure.Dictionary)
+	metrics, err := s.readDeletedNames(texts)
 	if err != nil {
 		return err
 	}
@@ -80,78 +82,73 @@ func (s *nameScanner) readDeletes() error {
 	bySelector := make(map[string]*deletesOfSelector)
 	for _, d := range filter.revealMerged() {
 		if bySelector[d.selector] == nil {
-			if bySelector[d.selector], err = s.indexSelector(parseSelector(window.Metric(d.selector))); err != nil {
-				return err
-			}
+			text := window.Metric(d.selector)
+			candidates := metrics[erasure.Hash(text.Name())].Candidates(d.needs)
+			bySelector[d.selector] = s.indexSelector(parseSelector(text), candidates)
 		}
 		bySelector[d.selector].add(d)
+
+		if err := s.checkAborted(s.ctx); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// readDeletedTexts returns the texts of the metrics whose name has a delete, and of all nodes if a delete lists any. It also
-// sets s.metricsByValue.
-func (s *nameScanner) readDeletedTexts() (erasure.Dictionary, error) {
-	names, hasNodes := make(map[uint64]bool), false
+// numberedMetric is a visible or quarantined metric, without its record.
+type numberedMetric struct {
+	number uint32
+	text   window.Metric
+}
+
+// readDeletedNames returns the metrics of each name that has a delete, by the hash of that name. It adds their names to a
+// dictionary, and their labels and all nodes if a delete needs them.
+func (s *nameScanner) readDeletedNames(texts erasure.Dictionary) (map[uint64]*erasure.Index[*numberedMetric], error) {
+	metrics := make(map[uint64]*erasure.Index[*numberedMetric])
+	hasLabels := make(map[uint64]bool)
+	hasNodes := false
 	err := s.eachDelete(s.ctx, deleteRange{}, func(r *deleteRecord) error {
-		names[r.nameHash()] = true
+		metrics[r.nameHash()] = new(erasure.Index[*numberedMetric])
+		hasLabels[r.nameHash()] = hasLabels[r.nameHash()] || !strings.HasSuffix(r.Metric, "{*}")
 		hasNodes = hasNodes || len(r.Nodes) > 0
 		return nil
 	})
+	if err != nil || len(metrics) == 0 {
+		return nil, err
+	}
 
-	texts := make(erasure.Dictionary)
-	s.metricsByValue = make(map[uint64][]uint32)
 	for node := uint32(0); hasNodes && node < s.fileState.nodeCount; node++ {
 		texts.Add(s.nodes.ID(node))
 	}
-	for number := uint32(0); err == nil && len(names) > 0 && number < s.fileState.metricCount; number++ {
-		var m *metric
-		if m, err = s.metricByNumber(number); err == nil && names[erasure.Hash(m.nameWithLabels().Name())] {
-			texts.AddMetric(m.nameWithLabels())
-			for _, l := range m.nameWithLabels().Labels() {
-				hash := erasure.Hash(l.Value)
-				s.metricsByValue[hash] = append(s.metricsByValue[hash], number)
-			}
+	for number := range s.fileState.metricCount {
+		m, err := s.metricByNumber(number)
+		if err = cmp.Or(err, s.checkAborted(s.ctx)); err != nil {
+			return nil, err
 		}
-		err = cmp.Or(err, s.checkAborted(s.ctx))
+
+		text := m.nameWithLabels()
+		name := erasure.Hash(text.Name())
+		switch {
+		case hasLabels[name]:
+			texts.AddMetric(text)
+			metrics[name].Add(&numberedMetric{number, text}, erasure.LabelValues(text)...)
+		case metrics[name] != nil:
+			texts[name] = text.Name()
+			metrics[name].Add(&numberedMetric{number, text})
+		}
 	}
-	return texts, err
+	return metrics, nil
 }
 
-// maxMetricsOfRareValue is the number of metrics with one label value up to which a sweep matches each of them. A larger
-// value reads more records for a common value, and a smaller one searches the index of the name more often.
-const maxMetricsOfRareValue = 1000
-
-func (s *nameScanner) indexSelector(sel window.Selector) (*deletesOfSelector, error) {
+// indexSelector returns an empty list of deletes, which it adds to s.deletes for the candidates that a selector matches.
+func (s *nameScanner) indexSelector(sel window.Selector, candidates []*numberedMetric) *deletesOfSelector {
 	d := &deletesOfSelector{namesLabels: namesLabels(sel), byNode: make(map[string][]*mergedDeletes), endForAllNodes: math.MinInt64, certainEnd: math.MinInt64}
-
-	// The archive's index reads a label's values in each chunk, which would be quadratic for the deletes of single users.
-	for _, c := range sel.Open().Conditions() {
-		value, ok := c.Equals()
-		candidates := s.metricsByValue[erasure.Hash(value)]
-		if !ok || value == "" || len(candidates) > maxMetricsOfRareValue {
-			continue
+	for _, m := range candidates {
+		if sel.Match(m.text) {
+			s.deletes[m.number] = append(s.deletes[m.number], d)
 		}
-
-		for _, number := range candidates {
-			m, err := s.metricByNumber(number)
-			if err != nil {
-				return nil, err
-			}
-			if sel.Match(m.nameWithLabels()) {
-				s.deletes[number] = append(s.deletes[number], d)
-			}
-		}
-		return d, nil
 	}
-
-	return d, s.eachOfSelector(s.ctx, sel, func(sets labelSets, positions *rows.NodeSet) error {
-		for position := range positions.All {
-			number := sets.numberAt(position)
-			s.deletes[number] = append(s.deletes[number], d)
-		}
-		return nil
-	}, "", rows.ShadowMark)
+	return d
 }
 
 // isSeriesDeleted reports whether a series was live only in its deleted time, so that no other result depends on it. A later

@@ -399,26 +399,46 @@ func TestErasure_ChangesNoResultOutsideTheDeletes(t *testing.T) {
 }
 
 // BenchmarkSweep measures a sweep that finds nothing to erase, after a hundredth of the label sets were deleted one by one.
+// BenchmarkSweep times a sweep after one delete for every hundredth label set. The delete of a window leaves the label
+// set, so that each later sweep must match it again.
 func BenchmarkSweep(b *testing.B) {
-	for _, labelSets := range []int{10_000, 100_000} {
-		for name, format := range map[string]string{"values": `lat{user="%08x@example.org",*}`, "patterns": `lat{user=~"%08x@.*"}`} {
-			b.Run(fmt.Sprint(name, "/", labelSets), func(b *testing.B) {
-				db := newErasureDB(b)
-				var series []string
-				for i := range labelSets {
-					series = append(series, fmt.Sprintf(`lat{user="%08x@example.org"} web`, i))
-				}
+	f := func(kind, format string, labelSets int, isWindow bool) {
+		b.Run(fmt.Sprint(kind, "/", labelSets), func(b *testing.B) {
+			db := newErasureDB(b)
+			var series []string
+			for i := range labelSets {
+				series = append(series, fmt.Sprintf(`lat{user="%08x@example.org"} web`, i))
+			}
+			db.write(series...)
+			db.nowSecs += 3600
+			if isWindow {
 				db.write(series...)
-				for i := range labelSets / 100 {
+			}
+
+			for i := range labelSets / 100 {
+				if isWindow {
+					db.deleteLastMinute(fmt.Sprintf(format, i))
+				} else {
 					db.delete(fmt.Sprintf(format, i))
 				}
-				db.sweep(nil)
+			}
+			db.sweep(nil)
+			db.archiveAll()
 
-				for b.Loop() {
-					db.wantSweep(ErasedNames{})
+			for b.Loop() {
+				if got := db.sweep(nil); got.LabelSets != 0 {
+					b.Fatalf("EraseUnusedNames = %+v, want no label sets", got)
 				}
-			})
-		}
+			}
+		})
+	}
+
+	const value, pattern = `lat{user="%08x@example.org",*}`, `lat{user=~"%08x@.*"}`
+	for _, labelSets := range []int{10_000, 100_000} {
+		f("values", value, labelSets, false)
+		f("patterns", pattern, labelSets, false)
+		f("values_in_a_window", value, labelSets, true)
+		f("patterns_in_a_window", pattern, labelSets, true)
 	}
 }
 

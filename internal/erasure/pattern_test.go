@@ -72,22 +72,37 @@ func TestHideInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 			if err != nil || revealed.Match(m) != original.Match(m) || len(rest) == 0 && text != original.String() {
 				t.Fatalf("%s is revealed as %s (%v), which differs for %s", original, text, err, m)
 			}
-			if original.Match(m) && slices.ContainsFunc(revealed.Conditions(), rest.AreNeededBy) {
-				t.Fatalf("%s matches %s, but %s needs a word that was not found", original, m, text)
+
+			concealed, _ := match.ParseStored(hidden)
+			needed, isLimited := words.NeededTexts(concealed.Conditions()[0], words.Find(texts))
+			if original.Match(m) && isLimited && !slices.Contains(needed, value) {
+				t.Fatalf("%s matches %s, but needs one of %q", original, m, needed)
 			}
 		}
 	})
 }
 
-func TestWords_AreNeededBy(t *testing.T) {
-	for condition, want := range map[string]bool{
-		`=~"ann@.*"`: true, `=~"(?i).*ann.*"`: true, `=~"ann|bob|joe"`: true, `=~"(ann-.*|.*-bob)+"`: true,
-		`=~"ann|b.*"`: false, `=~"(ann)?.*"`: false, `=~"ann|b"`: false, `!~"ann"`: false,
+func TestWords_NeededTexts(t *testing.T) {
+	texts := make(Dictionary)
+	texts.Add("ann@shop", "Ann-1", "bob@shop", "x-bob", "eve@shop")
+
+	for condition, want := range map[string]string{
+		`="ann"`: "ann", `=~"ann@.*"`: "ann@shop", `=~"(?i).*ann.*"`: "Ann-1 ann@shop", `=~"eve|bob|joe"`: "bob@shop eve@shop x-bob",
+		`=~"(ann-.*|.*-bob)+"`: "Ann-1 x-bob", `=~"eve.*shop"`: "eve@shop", `=~".*shop.*eve"`: "eve@shop", `=~"joe.*shop"`: "",
+		`=~"ann|b.*"`: "any", `=~"(ann)?.*"`: "any", `=~"ann|b"`: "any", `!~"ann"`: "any", `!="ann"`: "any", `=""`: "any",
 	} {
 		hidden, words := HideInSelector("m{user" + condition + "}")
 		sel, err := match.ParseStored(hidden)
-		if err != nil || words.AreNeededBy(sel.Conditions()[0]) != want {
-			t.Errorf("AreNeededBy(%s) = %v (%v), want %v", condition, !want, err, want)
+		if err != nil {
+			t.Fatal(err)
+		}
+
+		got := "any"
+		if needed, isLimited := words.NeededTexts(sel.Open().Conditions()[0], words.Find(texts)); isLimited {
+			got = strings.Join(slices.Sorted(slices.Values(needed)), " ")
+		}
+		if got != want {
+			t.Errorf("NeededTexts(%s) = %q, want %q", condition, got, want)
 		}
 	}
 }

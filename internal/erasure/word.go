@@ -76,12 +76,17 @@ func (w *word) mask() string {
 	}, w.shape)
 }
 
-// Letters holds the folded letters and digits of words, by their hash.
-type Letters map[uint64]string
+// Occurrences holds the words that were found in some texts, by their hash.
+type Occurrences map[uint64]occurrence
 
-// Find returns the letters of the words that occur in the texts. Its cost grows with the number of distinct masks, and
+type occurrence struct {
+	letters string // folded, with the digits
+	texts   []string
+}
+
+// Find returns the words that occur in the texts. Its cost grows with the number of distinct masks, and
 // not with that of the words.
-func (l Words) Find(texts Dictionary) Letters {
+func (l Words) Find(texts Dictionary) Occurrences {
 	if len(l) == 0 {
 		return nil
 	}
@@ -92,7 +97,7 @@ func (l Words) Find(texts Dictionary) Letters {
 		isWanted[w.hash] = true
 	}
 
-	found := make(Letters)
+	found := make(Occurrences)
 	var letters []byte
 	for _, text := range texts {
 		folded := []rune(strings.Map(fold, text))
@@ -102,7 +107,7 @@ func (l Words) Find(texts Dictionary) Letters {
 					continue
 				}
 				if hash := Hash(string(letters)); isWanted[hash] {
-					found[hash] = string(letters)
+					found[hash] = occurrence{string(letters), append(found[hash].texts, text)}
 				}
 			}
 		}
@@ -139,10 +144,10 @@ func (w *word) fill(folded string) string {
 }
 
 // reveal calls put with each word that was found, and returns the others.
-func (l Words) reveal(found Letters, put func(standIn, run string)) (rest Words) {
+func (l Words) reveal(found Occurrences, put func(standIn, run string)) (rest Words) {
 	for _, w := range l {
-		if letters, ok := found[w.hash]; ok {
-			put(string(w.standIn), w.fill(letters))
+		if o, ok := found[w.hash]; ok {
+			put(string(w.standIn), w.fill(o.letters))
 		} else {
 			rest = append(rest, w)
 		}
@@ -154,7 +159,7 @@ var valueEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
 
 // RevealInSelector undoes HideInSelector for the words that were found, and returns the others. The selector
 // may no longer be canonical.
-func (l Words) RevealInSelector(selector string, found Letters) (string, Words) {
+func (l Words) RevealInSelector(selector string, found Occurrences) (string, Words) {
 	rest := l.reveal(found, func(standIn, run string) {
 		selector = strings.Replace(selector, standIn, valueEscaper.Replace(run), 1)
 	})
@@ -162,7 +167,7 @@ func (l Words) RevealInSelector(selector string, found Letters) (string, Words) 
 }
 
 // RevealInNodes undoes HideInNodes for the words that were found, and returns the others.
-func (l Words) RevealInNodes(patterns []string, found Letters) ([]string, Words) {
+func (l Words) RevealInNodes(patterns []string, found Occurrences) ([]string, Words) {
 	revealed := slices.Clone(patterns)
 	rest := l.reveal(found, func(standIn, run string) {
 		for i := range revealed {

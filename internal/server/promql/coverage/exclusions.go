@@ -58,7 +58,7 @@ func (s *surveyor) readExclusions(latest []storage.Ruling, span window.Span) err
 		return err
 	}
 	for _, d := range filter.Reveal() {
-		list = append(list, storage.Quarantine{Deletion: d})
+		list = append(list, storage.Quarantine{Deletion: d.Deletion})
 	}
 
 	s.exclusions = nil
