@@ -130,7 +130,7 @@ func (db *DB) keepWaitingNames(ctx context.Context, listWaiting ListWaiting, unu
 }
 
 // erasedNamesPerEntry returns the limits for the entries of a sweep. Each entry reloads the resident state, so the limits
-// grow with it: a sweep then needs few reloads, and an entry takes about as much time and memory again as its reload.
+// grow with it: a sweep then needs about four reloads. A larger share would pause the writes for longer.
 func (db *DB) erasedNamesPerEntry() (metrics, nodes int) {
 	db.mu.RLock()
 	defer db.mu.RUnlock()
@@ -138,7 +138,7 @@ func (db *DB) erasedNamesPerEntry() (metrics, nodes int) {
 	metrics, nodes = erasure.MaxNamesBeforeFormat11, erasure.MaxNamesBeforeFormat11
 	if db.cluster.Format >= ClusterFormat11 {
 		metrics = max(metrics, (len(db.catalogue.metricsByNumber)+db.marks.Len())/4+1)
-		nodes = max(nodes, metrics, len(db.catalogue.nodeNumbersByID)/2+1)
+		nodes = max(nodes, metrics, len(db.catalogue.nodeNumbersByID)/4+1)
 	}
 	return min(metrics, db.maxErasedNames), min(nodes, db.maxErasedNames)
 }

@@ -29,8 +29,8 @@ func seriesOfPod(i int) string  { return fmt.Sprintf(`u{route="%d"} pod-%d`, i/2
 
 // A member of format 10 cannot decode a larger entry.
 func TestErasure_LogsLargeEntriesOnlyFromFormat11(t *testing.T) {
-	for format, want := range map[ClusterFormat][]int{ClusterFormat10: {32768, 32768, 464}, ClusterFormat11: {33001, 32999}} {
-		db := newDeletedDB(t, format, 66_000, seriesOfPod)
+	for format, want := range map[ClusterFormat][]int{ClusterFormat10: {32768, 32768, 32768, 32768, 8928}, ClusterFormat11: {35001, 35001, 35001, 34997}} {
+		db := newDeletedDB(t, format, 140_000, seriesOfPod)
 		before := len(db.log)
 		db.sweep(nil)
 
