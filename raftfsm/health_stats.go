@@ -23,7 +23,7 @@ type Stats struct {
 	LeaderChanges uint64 // leader changes observed
 	Entries       uint64 // entries that this member proposed and committed
 	Batches       uint64 // batches in the entries that this member proposed and committed
-	EntryBytes    uint64 // total size of the entries that this member proposed and committed
+
 	Snapshots     uint64 // local snapshots, each a flush and a log truncation
 	Installs      uint64 // snapshots installed from a leader
 	SnapshotsSent uint64 // outgoing snapshots started
@@ -41,9 +41,9 @@ type EntryInfo struct {
 
 // eventCounters holds the event counts for Stats.
 type eventCounters struct {
-	elections, electionsWon, leaderChanges                   atomic.Uint64
-	committedEntryCount, committedBatchCount, committedBytes atomic.Uint64
-	snapshotsTaken, snapshotsInstalled                       atomic.Uint64
+	elections, electionsWon, leaderChanges   atomic.Uint64
+	committedEntryCount, committedBatchCount atomic.Uint64
+	snapshotsTaken, snapshotsInstalled       atomic.Uint64
 
 	lastSeenLeader atomic.Value // a raft.ServerID
 }
