@@ -78,7 +78,7 @@ func (n *Node) resolveRelease(ctx context.Context, o *removalCommand, differs bo
 	case o.isBare && slices.ContainsFunc(related, isOwn):
 		release.Metric = wide.Metric
 		if hasOthers {
-			return n.narrowRelease(o, related)
+			return n.narrowRelease(ctx, o, related)
 		}
 
 	case isListed:
@@ -91,8 +91,9 @@ func (n *Node) resolveRelease(ctx context.Context, o *removalCommand, differs bo
 	return nil
 }
 
-// narrowRelease gives a release without nodes those of some quarantines, and likewise one without a window.
-func (n *Node) narrowRelease(o *removalCommand, quarantines []storage.Ruling) error {
+// narrowRelease gives a release without nodes those of some quarantines, and likewise one without a window. If it still
+// reaches the quarantine of a further label, it is rejected unless it ends one with its own selector.
+func (n *Node) narrowRelease(ctx context.Context, o *removalCommand, quarantines []storage.Ruling) error {
 	release := o.entry.Quarantine
 	var nodes []string
 	var span window.Span
@@ -118,5 +119,22 @@ func (n *Node) narrowRelease(o *removalCommand, quarantines []storage.Ruling) er
 			release.Span.From = span.From
 		}
 	}
-	return release.Check()
+	if err := release.Check(); err != nil {
+		return err
+	}
+
+	applied := *release
+	if aligned, err = n.db.DeletableOf(release.Metric, release.Span); err != nil {
+		return err
+	}
+	applied.Span = spanset.Enclosing(aligned, release.Span)
+	if slices.ContainsFunc(quarantines, func(r storage.Ruling) bool { return r.Metric == applied.Metric && applied.Covers(&r.Quarantine) }) {
+		return nil
+	}
+
+	_, hasOthers, err := n.db.FindQuarantines(ctx, &applied)
+	if hasOthers && err == nil {
+		return match.FurtherLabelsError(o.selector)
+	}
+	return err
 }

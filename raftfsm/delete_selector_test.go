@@ -124,7 +124,10 @@ func TestRemoval_WithABareSelector(t *testing.T) {
 	f("partial, of a wider one", `add m{a="1"} n1; quarantine m{*}; release m{a="1"} = 1`, `m{*}; -m{a="1",only}`)
 	f("repeated", hidesLater+`add m{v="2"} n2; quarantine m{v="2"} n2; release m = 2; release m = known`, `m{v="2",*} n2`)
 	f("of another window", `add m n1; quarantine m early; add m{v="2"} n1; quarantine m{v="2"} late; release m = 0`, `m{v="2",*}`)
-	f("of given nodes", `add m n1; quarantine m n1 n3; add m{v="2"} n2; quarantine m{v="2"} n2; release m n1 n2 = 2`, `m{*} n1 n3; -m{*} n1 n2`)
+	f("of given nodes", `add m n1; quarantine m n1 n3; add m{v="2"} n2; quarantine m{v="2"} n2; release m n1 n2 = rejected; release m n1 = 1`,
+		`m{*} n1 n3; m{v="2",*} n2; -m{*} n1`)
+	f("of a given window", `add m n1; quarantine m n1; add m{v="2"} n1; quarantine m{v="2"}; release m n1 early = rejected`, `m{*} n1; m{v="2",*}`)
+	f("around a further label", `add m n1; quarantine m n1; add m{v="2"} n1; quarantine m{v="2"}; release m n1 = 2`, `m{v="2",*}; -m{*} n1`)
 	f("of all nodes", `quarantine m early; quarantine m n1 late; add m{v="2"} n2; quarantine m{v="2"} n2 late; release m`, "")
 	f("beside a wider one", `quarantine m{a="1"} n1; quarantine m n2; add m{a="1",v="2"} n1; add m{a="1"} n2; release m{a="1"} = 2`,
 		`m{*} n2; -m{a="1",*} n1 n2`)

@@ -258,7 +258,7 @@ func (v *view) findGaps(span window.Span) (map[*metric]window.Span, error) {
 func (v *view) quarantineApplies(ctx context.Context, r *Ruling, later quarantineRuleList, requested *Quarantine) (bool, error) {
 	var releases []window.Selector
 	for i := range later {
-		if o := &later[i]; v.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.covers(requested) {
+		if o := &later[i]; v.cluster.Format >= ClusterFormat2 && o.Release && o.isActive() && o.Metric != r.Metric && o.Covers(requested) {
 			releases = append(releases, parseSelector(window.Metric(o.Metric)))
 		}
 	}

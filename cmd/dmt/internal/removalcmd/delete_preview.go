@@ -54,16 +54,20 @@ func previewRemoval(ctx context.Context, c *client.Client, r removal) *removalPr
 	}
 
 	// The least important part comes last, because it may run out of time.
-	p.selected, p.countErr = p.countSelected(ctx, c)
+	p.selected, p.countErr = p.countSelected(ctx, c, plan.GetReleased())
 	p.total, _, p.totalErr = p.count(ctx, c, window.Query{Metric: p.Metric})
 	return p
 }
 
 // countSelected counts the values that the command takes. If the cluster has not aligned the span, a query by
-// node does, because it has the buckets of single nodes too.
-func (p *removalPreview) countSelected(ctx context.Context, c *client.Client) (valueCount, error) {
+// node does, because it has the buckets of single nodes too. released may be nil.
+func (p *removalPreview) countSelected(ctx context.Context, c *client.Client, released *dmtv1.ReleasedSeries) (valueCount, error) {
 	q := window.Query{Metric: p.Metric, Nodes: p.Nodes, NodeSyntax: p.NodeSyntax, Span: p.aligned}
 	q.ByNode = !p.isAligned && !q.Span.IsAll()
+	if released != nil {
+		q.Metric = window.Metric(released.GetMetric())
+		q.Nodes, q.NodeSyntax = released.GetNodes(), window.PatternNodes
+	}
 
 	n, span, err := p.count(ctx, c, q)
 	if q.ByNode && !span.Empty() {

@@ -7247,7 +7247,9 @@ type PlanRemovalResponse struct {
 	To   *timestamppb.Timestamp `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
 	// The spans that would lose their finer buckets, oldest first. Only a request with
 	// allow_coarsening can have any.
-	Lost          []*LostResolution `protobuf:"bytes,3,rep,name=lost,proto3" json:"lost,omitempty"`
+	Lost []*LostResolution `protobuf:"bytes,3,rep,name=lost,proto3" json:"lost,omitempty"`
+	// Only for a release, which may take less than its request selects. Members of 0.11.0 omit it.
+	Released      *ReleasedSeries `protobuf:"bytes,4,opt,name=released,proto3" json:"released,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7303,6 +7305,66 @@ func (x *PlanRemovalResponse) GetLost() []*LostResolution {
 	return nil
 }
 
+func (x *PlanRemovalResponse) GetReleased() *ReleasedSeries {
+	if x != nil {
+		return x.Released
+	}
+	return nil
+}
+
+type ReleasedSeries struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in QuarantineInfo.
+	Metric        string   `protobuf:"bytes,1,opt,name=metric,proto3" json:"metric,omitempty"`
+	Nodes         []string `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReleasedSeries) Reset() {
+	*x = ReleasedSeries{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReleasedSeries) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReleasedSeries) ProtoMessage() {}
+
+func (x *ReleasedSeries) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReleasedSeries.ProtoReflect.Descriptor instead.
+func (*ReleasedSeries) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *ReleasedSeries) GetMetric() string {
+	if x != nil {
+		return x.Metric
+	}
+	return ""
+}
+
+func (x *ReleasedSeries) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
 type QuarantinesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// As in QueryRequest.
@@ -7316,7 +7378,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7328,7 +7390,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7341,7 +7403,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -7378,7 +7440,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7390,7 +7452,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7403,7 +7465,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -7456,7 +7518,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7468,7 +7530,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7481,7 +7543,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -7604,7 +7666,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7616,7 +7678,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7629,7 +7691,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -7801,7 +7863,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7813,7 +7875,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7826,7 +7888,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -8008,7 +8070,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8020,7 +8082,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8033,7 +8095,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Outlier) GetNode() string {
@@ -8109,7 +8171,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8121,7 +8183,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8134,7 +8196,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -8210,7 +8272,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8222,7 +8284,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8235,7 +8297,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -8436,7 +8498,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8448,7 +8510,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8461,7 +8523,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -8620,7 +8682,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8632,7 +8694,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8645,7 +8707,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -8720,7 +8782,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8732,7 +8794,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8745,7 +8807,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -8826,7 +8888,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8838,7 +8900,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8851,7 +8913,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -8936,7 +8998,7 @@ type Replacement struct {
 
 func (x *Replacement) Reset() {
 	*x = Replacement{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8948,7 +9010,7 @@ func (x *Replacement) String() string {
 func (*Replacement) ProtoMessage() {}
 
 func (x *Replacement) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8961,7 +9023,7 @@ func (x *Replacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replacement.ProtoReflect.Descriptor instead.
 func (*Replacement) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Replacement) GetLabel() string {
@@ -9024,7 +9086,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9036,7 +9098,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9049,7 +9111,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -9077,7 +9139,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9089,7 +9151,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9102,7 +9164,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -9132,7 +9194,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9144,7 +9206,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9157,7 +9219,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -9192,7 +9254,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9204,7 +9266,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9217,7 +9279,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -9301,7 +9363,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9313,7 +9375,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9326,7 +9388,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -9577,7 +9639,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9589,7 +9651,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9602,7 +9664,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -9632,7 +9694,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9644,7 +9706,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9657,7 +9719,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -9710,7 +9772,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9722,7 +9784,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9735,7 +9797,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 type SharedSeriesResponse struct {
@@ -9752,7 +9814,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9764,7 +9826,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9777,7 +9839,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -9813,7 +9875,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9825,7 +9887,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9838,7 +9900,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -9875,7 +9937,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9887,7 +9949,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9900,7 +9962,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9937,7 +9999,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9949,7 +10011,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9962,7 +10024,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -9998,7 +10060,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10010,7 +10072,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10023,7 +10085,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -10053,7 +10115,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10065,7 +10127,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10078,7 +10140,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Limit) GetName() string {
@@ -10114,7 +10176,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10126,7 +10188,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10139,7 +10201,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Tier) GetWidth() string {
@@ -10184,7 +10246,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10196,7 +10258,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10209,7 +10271,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Member) GetId() string {
@@ -10304,7 +10366,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10316,7 +10378,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10329,7 +10391,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -10401,7 +10463,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10413,7 +10475,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10426,7 +10488,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -10466,7 +10528,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10478,7 +10540,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10491,7 +10553,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -10509,7 +10571,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10521,7 +10583,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10534,7 +10596,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 type TransferRequest struct {
@@ -10547,7 +10609,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10559,7 +10621,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10572,7 +10634,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -10591,7 +10653,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10603,7 +10665,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10616,7 +10678,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -10634,7 +10696,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10646,7 +10708,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10659,7 +10721,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 type TokensResponse struct {
@@ -10672,7 +10734,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10684,7 +10746,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10697,7 +10759,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -10730,7 +10792,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10742,7 +10804,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10755,7 +10817,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *Token) GetName() string {
@@ -10823,7 +10885,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10835,7 +10897,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10848,7 +10910,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -10890,7 +10952,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10902,7 +10964,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10915,7 +10977,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -10940,7 +11002,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10952,7 +11014,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10965,7 +11027,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 type PeerExportRequest struct {
@@ -10985,7 +11047,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10997,7 +11059,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11010,7 +11072,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -11061,7 +11123,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11073,7 +11135,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11086,7 +11148,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -11117,7 +11179,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11129,7 +11191,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11142,7 +11204,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -11183,7 +11245,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11195,7 +11257,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11208,7 +11270,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -11233,7 +11295,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11245,7 +11307,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11258,7 +11320,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 type RetentionRequest struct {
@@ -11272,7 +11334,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11284,7 +11346,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11297,7 +11359,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -11317,7 +11379,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11329,7 +11391,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11342,7 +11404,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -11362,7 +11424,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11374,7 +11436,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11387,7 +11449,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -11411,7 +11473,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11423,7 +11485,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11436,7 +11498,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -11463,7 +11525,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11475,7 +11537,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11488,7 +11550,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -11507,7 +11569,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11519,7 +11581,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11532,7 +11594,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -11556,7 +11618,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11568,7 +11630,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11581,7 +11643,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -11622,7 +11684,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11634,7 +11696,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11647,7 +11709,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *NameRetention) GetName() string {
@@ -11706,7 +11768,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11718,7 +11780,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11731,7 +11793,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -11805,7 +11867,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11817,7 +11879,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11830,7 +11892,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 type ClockResponse struct {
@@ -11852,7 +11914,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11864,7 +11926,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11877,7 +11939,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11923,7 +11985,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11935,7 +11997,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11948,7 +12010,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 type SetClockRequest struct {
@@ -11961,7 +12023,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11973,7 +12035,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11986,7 +12048,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -12004,7 +12066,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12016,7 +12078,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12029,7 +12091,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 type VerifyResponse struct {
@@ -12044,7 +12106,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12056,7 +12118,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12069,7 +12131,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -12095,7 +12157,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12107,7 +12169,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12120,7 +12182,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -12145,7 +12207,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12157,7 +12219,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12170,7 +12232,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -12233,7 +12295,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12245,7 +12307,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12258,7 +12320,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -12371,7 +12433,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12383,7 +12445,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12396,7 +12458,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -12431,7 +12493,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12443,7 +12505,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12456,7 +12518,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -12502,7 +12564,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12514,7 +12576,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12527,7 +12589,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -12647,7 +12709,7 @@ type Erasure struct {
 
 func (x *Erasure) Reset() {
 	*x = Erasure{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12659,7 +12721,7 @@ func (x *Erasure) String() string {
 func (*Erasure) ProtoMessage() {}
 
 func (x *Erasure) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12672,7 +12734,7 @@ func (x *Erasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Erasure.ProtoReflect.Descriptor instead.
 func (*Erasure) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *Erasure) GetLabelSets() uint64 {
@@ -12728,7 +12790,7 @@ type EraseNamesRequest struct {
 
 func (x *EraseNamesRequest) Reset() {
 	*x = EraseNamesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12740,7 +12802,7 @@ func (x *EraseNamesRequest) String() string {
 func (*EraseNamesRequest) ProtoMessage() {}
 
 func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12753,7 +12815,7 @@ func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesRequest.ProtoReflect.Descriptor instead.
 func (*EraseNamesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *EraseNamesRequest) GetClusterId() string {
@@ -12782,7 +12844,7 @@ type EraseNamesResponse struct {
 
 func (x *EraseNamesResponse) Reset() {
 	*x = EraseNamesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12794,7 +12856,7 @@ func (x *EraseNamesResponse) String() string {
 func (*EraseNamesResponse) ProtoMessage() {}
 
 func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12807,7 +12869,7 @@ func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesResponse.ProtoReflect.Descriptor instead.
 func (*EraseNamesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *EraseNamesResponse) GetErasure() *Erasure {
@@ -12834,7 +12896,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12846,7 +12908,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12859,7 +12921,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -12882,7 +12944,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12894,7 +12956,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12907,7 +12969,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -12948,7 +13010,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12960,7 +13022,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12973,7 +13035,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *BackupHead) GetId() string {
@@ -13021,7 +13083,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13033,7 +13095,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13046,7 +13108,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -13072,7 +13134,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13084,7 +13146,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13097,7 +13159,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -13141,7 +13203,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13153,7 +13215,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13166,7 +13228,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -13231,7 +13293,7 @@ type LimitUsage struct {
 
 func (x *LimitUsage) Reset() {
 	*x = LimitUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13243,7 +13305,7 @@ func (x *LimitUsage) String() string {
 func (*LimitUsage) ProtoMessage() {}
 
 func (x *LimitUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13256,7 +13318,7 @@ func (x *LimitUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitUsage.ProtoReflect.Descriptor instead.
 func (*LimitUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *LimitUsage) GetName() string {
@@ -13333,7 +13395,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13345,7 +13407,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13358,7 +13420,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *NameUsage) GetName() string {
@@ -13457,7 +13519,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13469,7 +13531,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13482,7 +13544,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -13570,7 +13632,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13582,7 +13644,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13595,7 +13657,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -13701,7 +13763,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13713,7 +13775,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13726,7 +13788,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -13849,7 +13911,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13861,7 +13923,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13874,7 +13936,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -13922,7 +13984,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13934,7 +13996,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13947,7 +14009,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -13993,7 +14055,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14005,7 +14067,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14018,7 +14080,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -14150,7 +14212,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14162,7 +14224,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14175,7 +14237,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -14306,7 +14368,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14318,7 +14380,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14331,7 +14393,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -14396,7 +14458,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14408,7 +14470,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14421,7 +14483,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -14460,7 +14522,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14472,7 +14534,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14485,7 +14547,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -14550,7 +14612,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14562,7 +14624,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14575,7 +14637,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -14699,7 +14761,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14711,7 +14773,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14724,7 +14786,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -14748,7 +14810,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14760,7 +14822,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14773,7 +14835,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -14836,7 +14898,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14848,7 +14910,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14861,7 +14923,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -14950,7 +15012,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14962,7 +15024,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14975,7 +15037,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *Hint) GetGiven() string {
@@ -15095,7 +15157,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15107,7 +15169,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15120,7 +15182,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -15161,7 +15223,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15173,7 +15235,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15186,7 +15248,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -15227,7 +15289,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15239,7 +15301,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15252,7 +15314,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15324,7 +15386,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15336,7 +15398,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15349,7 +15411,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -15481,7 +15543,7 @@ type NodeOutcome struct {
 
 func (x *NodeOutcome) Reset() {
 	*x = NodeOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15493,7 +15555,7 @@ func (x *NodeOutcome) String() string {
 func (*NodeOutcome) ProtoMessage() {}
 
 func (x *NodeOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15506,7 +15568,7 @@ func (x *NodeOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeOutcome.ProtoReflect.Descriptor instead.
 func (*NodeOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *NodeOutcome) GetNode() string {
@@ -15572,7 +15634,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15584,7 +15646,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15597,7 +15659,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *SendersMember) GetId() string {
@@ -15630,7 +15692,7 @@ type PeerStreamUsageRequest struct {
 
 func (x *PeerStreamUsageRequest) Reset() {
 	*x = PeerStreamUsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15642,7 +15704,7 @@ func (x *PeerStreamUsageRequest) String() string {
 func (*PeerStreamUsageRequest) ProtoMessage() {}
 
 func (x *PeerStreamUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15655,7 +15717,7 @@ func (x *PeerStreamUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerStreamUsageRequest.ProtoReflect.Descriptor instead.
 func (*PeerStreamUsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *PeerStreamUsageRequest) GetClusterId() string {
@@ -15676,7 +15738,7 @@ type PeerStreamUsageResponse struct {
 
 func (x *PeerStreamUsageResponse) Reset() {
 	*x = PeerStreamUsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15688,7 +15750,7 @@ func (x *PeerStreamUsageResponse) String() string {
 func (*PeerStreamUsageResponse) ProtoMessage() {}
 
 func (x *PeerStreamUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15701,7 +15763,7 @@ func (x *PeerStreamUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerStreamUsageResponse.ProtoReflect.Descriptor instead.
 func (*PeerStreamUsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *PeerStreamUsageResponse) GetStreamsByName() map[string]uint64 {
@@ -15733,7 +15795,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15745,7 +15807,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15758,7 +15820,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -15799,7 +15861,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15811,7 +15873,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15824,7 +15886,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15874,7 +15936,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15886,7 +15948,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15899,7 +15961,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -16029,7 +16091,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16041,7 +16103,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16054,7 +16116,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -16191,7 +16253,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16203,7 +16265,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16216,7 +16278,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{189}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *Disruption) GetName() string {
@@ -16310,7 +16372,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16322,7 +16384,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16335,7 +16397,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{190}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -16400,7 +16462,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16412,7 +16474,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16425,7 +16487,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{191}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *MetricChange) GetName() string {
@@ -16540,7 +16602,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16552,7 +16614,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16565,7 +16627,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{192}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -17280,11 +17342,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	" \x01(\v2\x13.dmt.v1.NodeMatchesR\amatches\"a\n" +
 	"\x12PlanRemovalRequest\x123\n" +
 	"\arequest\x18\x01 \x01(\v2\x19.dmt.v1.QuarantineRequestR\arequest\x12\x16\n" +
-	"\x06delete\x18\x02 \x01(\bR\x06delete\"\x9d\x01\n" +
+	"\x06delete\x18\x02 \x01(\bR\x06delete\"\xd1\x01\n" +
 	"\x13PlanRemovalResponse\x12.\n" +
 	"\x04from\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04from\x12*\n" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12*\n" +
-	"\x04lost\x18\x03 \x03(\v2\x16.dmt.v1.LostResolutionR\x04lost\"x\n" +
+	"\x04lost\x18\x03 \x03(\v2\x16.dmt.v1.LostResolutionR\x04lost\x122\n" +
+	"\breleased\x18\x04 \x01(\v2\x16.dmt.v1.ReleasedSeriesR\breleased\">\n" +
+	"\x0eReleasedSeries\x12\x16\n" +
+	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
+	"\x05nodes\x18\x02 \x03(\tR\x05nodes\"x\n" +
 	"\x12QuarantinesRequest\x12\x12\n" +
 	"\x04read\x18\x01 \x01(\tR\x04read\x12#\n" +
 	"\rmax_staleness\x18\x02 \x01(\tR\fmaxStaleness\x12\x1d\n" +
@@ -18257,7 +18323,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 202)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 203)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -18344,128 +18410,129 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*QuarantineResponse)(nil),      // 82: dmt.v1.QuarantineResponse
 	(*PlanRemovalRequest)(nil),      // 83: dmt.v1.PlanRemovalRequest
 	(*PlanRemovalResponse)(nil),     // 84: dmt.v1.PlanRemovalResponse
-	(*QuarantinesRequest)(nil),      // 85: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 86: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 87: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 88: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 89: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 90: dmt.v1.Outlier
-	(*Interval)(nil),                // 91: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 92: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 93: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 94: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 95: dmt.v1.Cause
-	(*Mover)(nil),                   // 96: dmt.v1.Mover
-	(*Replacement)(nil),             // 97: dmt.v1.Replacement
-	(*QuantileChange)(nil),          // 98: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 99: dmt.v1.Comparison
-	(*Portion)(nil),                 // 100: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 101: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 102: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 103: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 104: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 105: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 106: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 107: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 108: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 109: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 110: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 111: dmt.v1.Limit
-	(*Tier)(nil),                    // 112: dmt.v1.Tier
-	(*Member)(nil),                  // 113: dmt.v1.Member
-	(*JoinRequest)(nil),             // 114: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 115: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 116: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 117: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 118: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 119: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 120: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 121: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 122: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 123: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 124: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 125: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 126: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 127: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 128: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 129: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 130: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 131: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 132: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 133: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 134: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 135: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 136: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 137: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 138: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 139: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 140: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 141: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 142: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 143: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 144: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 145: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 146: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 147: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 148: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 149: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 150: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 151: dmt.v1.CompactResponse
-	(*Erasure)(nil),                 // 152: dmt.v1.Erasure
-	(*EraseNamesRequest)(nil),       // 153: dmt.v1.EraseNamesRequest
-	(*EraseNamesResponse)(nil),      // 154: dmt.v1.EraseNamesResponse
-	(*BackupRequest)(nil),           // 155: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 156: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 157: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 158: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 159: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 160: dmt.v1.UsageResponse
-	(*LimitUsage)(nil),              // 161: dmt.v1.LimitUsage
-	(*NameUsage)(nil),               // 162: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 163: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 164: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 165: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 166: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 167: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 168: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 169: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 170: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 171: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 172: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 173: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 174: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 175: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 176: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 177: dmt.v1.Hint
-	(*HintCondition)(nil),           // 178: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 179: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 180: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 181: dmt.v1.SenderOutcome
-	(*NodeOutcome)(nil),             // 182: dmt.v1.NodeOutcome
-	(*SendersMember)(nil),           // 183: dmt.v1.SendersMember
-	(*PeerStreamUsageRequest)(nil),  // 184: dmt.v1.PeerStreamUsageRequest
-	(*PeerStreamUsageResponse)(nil), // 185: dmt.v1.PeerStreamUsageResponse
-	(*PeerSendersRequest)(nil),      // 186: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 187: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 188: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 189: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 190: dmt.v1.Disruption
-	(*Requests)(nil),                // 191: dmt.v1.Requests
-	(*MetricChange)(nil),            // 192: dmt.v1.MetricChange
-	(*Period)(nil),                  // 193: dmt.v1.Period
-	nil,                             // 194: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 195: dmt.v1.Cause.LabelsEntry
-	nil,                             // 196: dmt.v1.Cause.AliasesEntry
-	nil,                             // 197: dmt.v1.Mover.LabelsEntry
-	nil,                             // 198: dmt.v1.Mover.AliasesEntry
-	nil,                             // 199: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 200: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 201: dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
-	nil,                             // 202: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 203: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 204: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 205: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 206: google.protobuf.Struct
+	(*ReleasedSeries)(nil),          // 85: dmt.v1.ReleasedSeries
+	(*QuarantinesRequest)(nil),      // 86: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 87: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 88: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 89: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 90: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 91: dmt.v1.Outlier
+	(*Interval)(nil),                // 92: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 93: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 94: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 95: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 96: dmt.v1.Cause
+	(*Mover)(nil),                   // 97: dmt.v1.Mover
+	(*Replacement)(nil),             // 98: dmt.v1.Replacement
+	(*QuantileChange)(nil),          // 99: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 100: dmt.v1.Comparison
+	(*Portion)(nil),                 // 101: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 102: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 103: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 104: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 105: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 106: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 107: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 108: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 109: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 110: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 111: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 112: dmt.v1.Limit
+	(*Tier)(nil),                    // 113: dmt.v1.Tier
+	(*Member)(nil),                  // 114: dmt.v1.Member
+	(*JoinRequest)(nil),             // 115: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 116: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 117: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 118: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 119: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 120: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 121: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 122: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 123: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 124: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 125: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 126: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 127: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 128: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 129: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 130: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 131: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 132: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 133: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 134: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 135: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 136: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 137: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 138: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 139: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 140: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 141: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 142: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 143: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 144: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 145: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 146: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 147: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 148: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 149: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 150: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 151: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 152: dmt.v1.CompactResponse
+	(*Erasure)(nil),                 // 153: dmt.v1.Erasure
+	(*EraseNamesRequest)(nil),       // 154: dmt.v1.EraseNamesRequest
+	(*EraseNamesResponse)(nil),      // 155: dmt.v1.EraseNamesResponse
+	(*BackupRequest)(nil),           // 156: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 157: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 158: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 159: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 160: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 161: dmt.v1.UsageResponse
+	(*LimitUsage)(nil),              // 162: dmt.v1.LimitUsage
+	(*NameUsage)(nil),               // 163: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 164: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 165: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 166: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 167: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 168: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 169: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 170: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 171: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 172: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 173: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 174: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 175: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 176: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 177: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 178: dmt.v1.Hint
+	(*HintCondition)(nil),           // 179: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 180: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 181: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 182: dmt.v1.SenderOutcome
+	(*NodeOutcome)(nil),             // 183: dmt.v1.NodeOutcome
+	(*SendersMember)(nil),           // 184: dmt.v1.SendersMember
+	(*PeerStreamUsageRequest)(nil),  // 185: dmt.v1.PeerStreamUsageRequest
+	(*PeerStreamUsageResponse)(nil), // 186: dmt.v1.PeerStreamUsageResponse
+	(*PeerSendersRequest)(nil),      // 187: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 188: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 189: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 190: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 191: dmt.v1.Disruption
+	(*Requests)(nil),                // 192: dmt.v1.Requests
+	(*MetricChange)(nil),            // 193: dmt.v1.MetricChange
+	(*Period)(nil),                  // 194: dmt.v1.Period
+	nil,                             // 195: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 196: dmt.v1.Cause.LabelsEntry
+	nil,                             // 197: dmt.v1.Cause.AliasesEntry
+	nil,                             // 198: dmt.v1.Mover.LabelsEntry
+	nil,                             // 199: dmt.v1.Mover.AliasesEntry
+	nil,                             // 200: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 201: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 202: dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	nil,                             // 203: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 204: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 205: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 206: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 207: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -18473,7 +18540,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	176, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	177, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -18497,49 +18564,49 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	29,  // 26: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
 	34,  // 27: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
 	27,  // 28: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	194, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	195, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
 	30,  // 30: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
 	34,  // 31: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
 	28,  // 32: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
 	38,  // 33: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	203, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	203, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	203, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	204, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	204, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	204, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	204, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
 	50,  // 38: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
 	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
 	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	203, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	204, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
 	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	204, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	177, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	205, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	205, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	178, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
 	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
 	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
 	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
 	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
 	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	203, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	203, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	204, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	204, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
 	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	205, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	205, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	205, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	206, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	206, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	206, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
 	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
 	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	203, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	203, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	203, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	205, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	205, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	204, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	204, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	204, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	206, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	206, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
 	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	206, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	207, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
 	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
 	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
 	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
 	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	204, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	205, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
 	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
 	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
 	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
@@ -18547,333 +18614,334 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
 	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
 	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	205, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	205, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	205, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	205, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	205, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	206, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	206, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	206, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	206, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	206, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
 	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
 	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	205, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	205, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	205, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	205, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	206, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	206, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	206, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	206, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
 	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
 	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
 	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	204, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	177, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	205, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	178, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
 	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
 	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
 	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
 	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	203, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	203, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	204, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	204, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
 	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	204, // 102: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 103: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	203, // 104: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	205, // 102: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 103: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	204, // 104: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
 	74,  // 105: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
 	41,  // 106: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	204, // 107: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	177, // 108: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	203, // 109: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	205, // 107: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	178, // 108: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	204, // 109: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
 	74,  // 110: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
 	74,  // 111: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
 	77,  // 112: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
 	77,  // 113: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
 	77,  // 114: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
 	77,  // 115: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
-	203, // 116: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 117: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	204, // 116: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	204, // 117: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 118: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 119: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	203, // 120: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	203, // 121: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	203, // 122: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 123: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	204, // 120: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	204, // 121: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	204, // 122: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	204, // 123: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 124: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
 	41,  // 125: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
 	81,  // 126: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	203, // 127: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 128: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	204, // 127: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	204, // 128: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
 	80,  // 129: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
-	87,  // 130: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	204, // 131: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 132: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	203, // 133: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	203, // 134: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	203, // 135: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	203, // 136: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 137: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	203, // 138: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	203, // 139: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 140: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	91,  // 141: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	91,  // 142: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	90,  // 143: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 144: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 145: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	204, // 146: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 147: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 148: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	204, // 149: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	177, // 150: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 151: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 152: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	91,  // 153: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	205, // 154: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	205, // 155: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	205, // 156: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	205, // 157: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	95,  // 158: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	94,  // 159: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	94,  // 160: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	99,  // 161: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	99,  // 162: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	204, // 163: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 164: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	96,  // 165: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	98,  // 166: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	204, // 167: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	97,  // 168: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
-	177, // 169: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	203, // 170: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	203, // 171: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	203, // 172: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	203, // 173: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 174: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	203, // 175: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	195, // 176: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	196, // 177: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	99,  // 178: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	99,  // 179: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	197, // 180: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	198, // 181: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	99,  // 182: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	99,  // 183: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
-	99,  // 184: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
-	99,  // 185: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	100, // 186: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	100, // 187: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 188: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	203, // 189: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	112, // 190: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	113, // 191: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	110, // 192: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	111, // 193: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	109, // 194: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	203, // 195: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	108, // 196: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	103, // 197: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	203, // 198: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
-	104, // 199: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	102, // 200: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	107, // 201: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	203, // 202: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	199, // 203: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	113, // 204: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	122, // 205: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	203, // 206: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	203, // 207: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	203, // 208: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	122, // 209: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	128, // 210: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	139, // 211: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	134, // 212: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	134, // 213: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	134, // 214: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	138, // 215: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	203, // 216: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	203, // 217: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	203, // 218: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	203, // 219: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	203, // 220: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	203, // 221: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	203, // 222: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	203, // 223: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	113, // 224: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	148, // 225: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	149, // 226: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	151, // 227: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
-	152, // 228: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
-	152, // 229: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
-	157, // 230: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	158, // 231: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	203, // 232: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	162, // 233: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	163, // 234: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	161, // 235: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
-	203, // 236: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	112, // 237: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 238: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	203, // 239: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	203, // 240: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	205, // 241: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	205, // 242: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	166, // 243: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 244: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 245: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	205, // 246: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	205, // 247: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	171, // 248: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	170, // 249: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	171, // 250: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	170, // 251: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	200, // 252: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	171, // 253: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	109, // 254: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	171, // 255: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	177, // 256: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	178, // 257: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	181, // 258: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	183, // 259: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	204, // 260: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	203, // 261: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	182, // 262: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
-	203, // 263: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
-	203, // 264: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	201, // 265: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
-	161, // 266: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
-	179, // 267: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
-	181, // 268: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	203, // 269: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	192, // 270: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	203, // 271: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	203, // 272: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	204, // 273: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	204, // 274: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	204, // 275: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	190, // 276: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	204, // 277: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	203, // 278: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	191, // 279: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	191, // 280: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	202, // 281: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	203, // 282: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	203, // 283: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	203, // 284: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	193, // 285: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	193, // 286: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	95,  // 287: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	96,  // 288: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	203, // 289: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	203, // 290: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 291: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 292: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 293: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 294: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 295: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 296: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 297: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 298: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 299: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 300: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 301: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 302: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 303: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 304: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 305: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	85,  // 306: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	179, // 307: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 308: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 309: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 310: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 311: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 312: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	88,  // 313: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	92,  // 314: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	188, // 315: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	101, // 316: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	114, // 317: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	116, // 318: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	118, // 319: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	131, // 320: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	132, // 321: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	135, // 322: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	136, // 323: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	140, // 324: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	142, // 325: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	143, // 326: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	120, // 327: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	123, // 328: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	124, // 329: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	144, // 330: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	146, // 331: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	105, // 332: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	159, // 333: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	150, // 334: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	155, // 335: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	168, // 336: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	172, // 337: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	174, // 338: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 339: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	167, // 340: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	126, // 341: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	129, // 342: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	186, // 343: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	184, // 344: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
-	35,  // 345: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	153, // 346: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
-	11,  // 347: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 348: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 349: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 350: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 351: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 352: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 353: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 354: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 355: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 356: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 357: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 358: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 359: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	86,  // 360: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	180, // 361: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 362: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 363: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 364: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 365: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 366: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	89,  // 367: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	93,  // 368: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	189, // 369: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	102, // 370: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	115, // 371: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	117, // 372: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	119, // 373: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	133, // 374: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	133, // 375: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	137, // 376: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	137, // 377: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	141, // 378: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	141, // 379: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	141, // 380: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	121, // 381: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	122, // 382: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	125, // 383: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	145, // 384: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	147, // 385: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	106, // 386: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	160, // 387: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	151, // 388: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	156, // 389: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	169, // 390: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	173, // 391: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	175, // 392: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 393: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	148, // 394: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	127, // 395: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	130, // 396: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	187, // 397: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	185, // 398: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
-	36,  // 399: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	154, // 400: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
-	347, // [347:401] is the sub-list for method output_type
-	293, // [293:347] is the sub-list for method input_type
-	293, // [293:293] is the sub-list for extension type_name
-	293, // [293:293] is the sub-list for extension extendee
-	0,   // [0:293] is the sub-list for field type_name
+	85,  // 130: dmt.v1.PlanRemovalResponse.released:type_name -> dmt.v1.ReleasedSeries
+	88,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	205, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	204, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	204, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	204, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	204, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	204, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	204, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	204, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	92,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	92,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	91,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	205, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	205, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	205, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	178, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	60,  // 152: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 153: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	92,  // 154: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	206, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	206, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	206, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	206, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	96,  // 159: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	95,  // 160: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	95,  // 161: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	100, // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	100, // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	205, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	205, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	97,  // 166: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	99,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	205, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	98,  // 169: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
+	178, // 170: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	204, // 171: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	204, // 172: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	204, // 173: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	204, // 174: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	41,  // 175: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	204, // 176: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	196, // 177: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	197, // 178: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	100, // 179: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	100, // 180: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	198, // 181: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	199, // 182: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	100, // 183: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	100, // 184: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
+	100, // 185: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
+	100, // 186: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	101, // 187: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	101, // 188: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	60,  // 189: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	204, // 190: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	113, // 191: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	114, // 192: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	111, // 193: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	112, // 194: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	110, // 195: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	204, // 196: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	109, // 197: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	104, // 198: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	204, // 199: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
+	105, // 200: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	103, // 201: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	108, // 202: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	204, // 203: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	200, // 204: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	114, // 205: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	123, // 206: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	204, // 207: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	204, // 208: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	204, // 209: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	123, // 210: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	129, // 211: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	140, // 212: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	135, // 213: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	135, // 214: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	135, // 215: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	139, // 216: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	204, // 217: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	204, // 218: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	204, // 219: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	204, // 220: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	204, // 221: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	204, // 222: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	204, // 223: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	204, // 224: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	114, // 225: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	149, // 226: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	150, // 227: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	152, // 228: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
+	153, // 229: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
+	153, // 230: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
+	158, // 231: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	159, // 232: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	204, // 233: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	163, // 234: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	164, // 235: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	162, // 236: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
+	204, // 237: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	113, // 238: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	68,  // 239: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	204, // 240: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	204, // 241: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	206, // 242: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	206, // 243: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	167, // 244: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	51,  // 245: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	52,  // 246: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	206, // 247: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	206, // 248: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	172, // 249: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	171, // 250: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	172, // 251: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	171, // 252: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	201, // 253: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	172, // 254: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	110, // 255: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	172, // 256: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	178, // 257: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	179, // 258: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	182, // 259: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	184, // 260: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	205, // 261: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	204, // 262: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	183, // 263: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
+	204, // 264: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
+	204, // 265: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	202, // 266: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	162, // 267: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
+	180, // 268: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
+	182, // 269: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	204, // 270: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	193, // 271: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	204, // 272: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	204, // 273: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	205, // 274: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	205, // 275: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	205, // 276: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	191, // 277: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	205, // 278: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	204, // 279: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	192, // 280: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	192, // 281: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	203, // 282: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	204, // 283: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	204, // 284: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	204, // 285: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	194, // 286: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	194, // 287: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	96,  // 288: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	97,  // 289: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	204, // 290: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	204, // 291: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	60,  // 292: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	60,  // 293: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 294: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	23,  // 295: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	37,  // 296: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	37,  // 297: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	61,  // 298: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	63,  // 299: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	69,  // 300: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	69,  // 301: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	72,  // 302: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	78,  // 303: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	81,  // 304: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	43,  // 305: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	83,  // 306: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	86,  // 307: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	180, // 308: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 309: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	75,  // 310: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
+	19,  // 311: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	25,  // 312: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	32,  // 313: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	89,  // 314: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	93,  // 315: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	189, // 316: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	102, // 317: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	115, // 318: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	117, // 319: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	119, // 320: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	132, // 321: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	133, // 322: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	136, // 323: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	137, // 324: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	141, // 325: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	143, // 326: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	144, // 327: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	121, // 328: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	124, // 329: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	125, // 330: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	145, // 331: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	147, // 332: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	106, // 333: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	160, // 334: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	151, // 335: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	156, // 336: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	169, // 337: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	173, // 338: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	175, // 339: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 340: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	168, // 341: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	127, // 342: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	130, // 343: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	187, // 344: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	185, // 345: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
+	35,  // 346: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	154, // 347: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
+	11,  // 348: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	24,  // 349: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	39,  // 350: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	45,  // 351: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	62,  // 352: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	64,  // 353: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	70,  // 354: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	70,  // 355: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	73,  // 356: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	79,  // 357: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	82,  // 358: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	44,  // 359: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	84,  // 360: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	87,  // 361: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	181, // 362: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	17,  // 363: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	76,  // 364: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
+	21,  // 365: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	31,  // 366: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	33,  // 367: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	90,  // 368: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	94,  // 369: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	190, // 370: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	103, // 371: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	116, // 372: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	118, // 373: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	120, // 374: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	134, // 375: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	134, // 376: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	138, // 377: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	138, // 378: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	142, // 379: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	142, // 380: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	142, // 381: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	122, // 382: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	123, // 383: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	126, // 384: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	146, // 385: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	148, // 386: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	107, // 387: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	161, // 388: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	152, // 389: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	157, // 390: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	170, // 391: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	174, // 392: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	176, // 393: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 394: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	149, // 395: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	128, // 396: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	131, // 397: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	188, // 398: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	186, // 399: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
+	36,  // 400: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	155, // 401: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
+	348, // [348:402] is the sub-list for method output_type
+	294, // [294:348] is the sub-list for method input_type
+	294, // [294:294] is the sub-list for extension type_name
+	294, // [294:294] is the sub-list for extension extendee
+	0,   // [0:294] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -18902,44 +18970,44 @@ func file_dmt_v1_tracker_proto_init() {
 	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[80].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[85].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[89].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[90].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[91].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[94].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[93].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[100].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[96].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[101].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[108].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[147].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[150].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[159].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[102].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[109].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[165].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[178].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[179].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[180].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[181].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[187].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[182].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[188].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[190].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[189].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[191].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[192].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   202,
+			NumMessages:   203,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
