@@ -116,8 +116,8 @@ func dropNodes(d *Deletion, matchesNone func(pattern string) bool) bool {
 // RevealedDelete is a delete in which only the selector may still have tokens and hidden words.
 type RevealedDelete struct {
 	Deletion
-	// Needs has lists of label values. Each selected metric of the reader has one from every list.
-	Needs [][]string
+	// Needs are met by the label values of each selected metric of the reader.
+	Needs []erasure.Need
 }
 
 // Reveal returns the deletes in the order of Add.
@@ -130,13 +130,13 @@ func (f *DeleteFilter) Reveal() (revealed []RevealedDelete) {
 
 	for _, d := range f.deletes {
 		d = d.replaceTexts(f.Texts.Reveal)
-		var needs [][]string
+		var needs []erasure.Need
 		for _, c := range parseSelector(window.Metric(d.Metric)).Open().Conditions() {
-			if texts, ok := d.MetricWords.NeededTexts(c, found); ok && !(f.IgnoresOtherLabels && erasure.HasToken(c.Label())) {
-				needs = append(needs, texts)
+			if need, ok := d.MetricWords.NeedOf(c, found); ok && !(f.IgnoresOtherLabels && erasure.HasToken(c.Label())) {
+				needs = append(needs, need)
 			}
 		}
-		lacksWord := slices.ContainsFunc(needs, func(texts []string) bool { return len(texts) == 0 })
+		lacksWord := slices.ContainsFunc(needs, func(n erasure.Need) bool { return n.Len() == 0 })
 
 		d.Metric, d.MetricWords = d.MetricWords.RevealInSelector(d.Metric, found)
 		d.Nodes, d.NodeWords = d.NodeWords.RevealInNodes(d.Nodes, found)
@@ -151,7 +151,7 @@ func (f *DeleteFilter) Reveal() (revealed []RevealedDelete) {
 // mergedDeletes holds the deletes that have one selector and one list of nodes. A scheduled job may have made thousands.
 type mergedDeletes struct {
 	selector string
-	needs    [][]string // see RevealedDelete
+	needs    []erasure.Need // see RevealedDelete
 	nodes    window.NodeMatcher
 	spans    spanset.Set
 	end      int64 // the latest of any, even if its span is empty

@@ -32,28 +32,43 @@ func (x *Index[T]) Add(item T, texts ...string) {
 	}
 }
 
-// Candidates returns the items that have a text from one list of needs. It chooses the list that has the fewest, and
-// returns all items if there is no list. The result may repeat an item, and must not be modified.
-func (x *Index[T]) Candidates(needs [][]string) []T {
-	// A short list usually has few items, and then ends the work on the long ones early.
-	needs = slices.SortedFunc(slices.Values(needs), func(a, b []string) int { return cmp.Compare(len(a), len(b)) })
+// Need lists texts, of which an item must have one. Its parts may be long, and are shared with other needs.
+type Need [][]string
 
-	fewest := x.all
-	for _, texts := range needs {
-		var parts [][]T
-		count := 0
-		for i := 0; i < len(texts) && count < len(fewest); i++ {
-			parts = append(parts, x.byText[texts[i]])
-			count += len(parts[i])
-		}
+// Len returns the number of texts. A need without any is met by no item.
+func (n Need) Len() (count int) {
+	for _, texts := range n {
+		count += len(texts)
+	}
+	return count
+}
 
-		switch {
-		case count >= len(fewest):
-		case len(parts) == 1:
-			fewest = parts[0]
-		default:
-			fewest = slices.Concat(parts...)
+// Candidates returns the items that meet one of the needs: the need that the fewest meet. Without a need, it returns all.
+// The result may repeat an item, and must not be modified.
+func (x *Index[T]) Candidates(needs []Need) (items []T) {
+	// A short need usually has few items, and then ends the count of the long ones early.
+	var rarest Need
+	fewest := len(x.all)
+	for _, need := range slices.SortedFunc(slices.Values(needs), func(a, b Need) int { return cmp.Compare(a.Len(), b.Len()) }) {
+		if count := x.countUpTo(need, fewest); count < fewest {
+			rarest, fewest = need, count
 		}
 	}
-	return fewest
+	if fewest == len(x.all) {
+		return x.all
+	}
+
+	for _, text := range slices.Concat(rarest...) {
+		items = append(items, x.byText[text]...)
+	}
+	return items
+}
+
+func (x *Index[T]) countUpTo(need Need, limit int) (count int) {
+	for _, texts := range need {
+		for i := 0; i < len(texts) && count < limit; i++ {
+			count += len(x.byText[texts[i]])
+		}
+	}
+	return count
 }

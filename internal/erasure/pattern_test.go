@@ -74,15 +74,15 @@ func TestHideInSelector_KeepsTheSelectionAfterReveal(t *testing.T) {
 			}
 
 			concealed, _ := match.ParseStored(hidden)
-			needed, isLimited := words.NeededTexts(concealed.Conditions()[0], words.Find(texts))
-			if original.Match(m) && isLimited && !slices.Contains(needed, value) {
+			needed, isLimited := words.NeedOf(concealed.Conditions()[0], words.Find(texts))
+			if original.Match(m) && isLimited && !slices.Contains(slices.Concat(needed...), value) {
 				t.Fatalf("%s matches %s, but needs one of %q", original, m, needed)
 			}
 		}
 	})
 }
 
-func TestWords_NeededTexts(t *testing.T) {
+func TestWords_NeedOf(t *testing.T) {
 	texts := make(Dictionary)
 	texts.Add("ann@shop", "Ann-1", "bob@shop", "x-bob", "eve@shop")
 
@@ -98,12 +98,30 @@ func TestWords_NeededTexts(t *testing.T) {
 		}
 
 		got := "any"
-		if needed, isLimited := words.NeededTexts(sel.Open().Conditions()[0], words.Find(texts)); isLimited {
-			got = strings.Join(slices.Sorted(slices.Values(needed)), " ")
+		if needed, isLimited := words.NeedOf(sel.Open().Conditions()[0], words.Find(texts)); isLimited {
+			got = strings.Join(slices.Sorted(slices.Values(slices.Concat(needed...))), " ")
 		}
 		if got != want {
-			t.Errorf("NeededTexts(%s) = %q, want %q", condition, got, want)
+			t.Errorf("NeedOf(%s) = %q, want %q", condition, got, want)
 		}
+	}
+}
+
+// A scheduled job repeats a delete thousands of times, and a word may occur in every value.
+func TestWords_NeedOfCopiesNoTexts(t *testing.T) {
+	texts := make(Dictionary)
+	texts.Add("/api/a", "/api/b", "/rpc/c")
+	hidden, words := HideInSelector(`m{route=~"/api/.*|/rpc/.*"}`)
+	sel, err := match.ParseStored(hidden)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	found := words.Find(texts)
+	first, _ := words.NeedOf(sel.Conditions()[0], found)
+	second, _ := words.NeedOf(sel.Conditions()[0], found)
+	if first.Len() != 3 || &first[0][0] != &second[0][0] {
+		t.Errorf("NeedOf = %q and %q, want three shared texts", first, second)
 	}
 }
 
