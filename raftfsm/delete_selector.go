@@ -54,7 +54,7 @@ func (n *Node) resolveRelease(ctx context.Context, o *removalCommand, differs bo
 	wide := *release
 	wide.Metric = match.Stored(o.selector)
 
-	related, hasOthers, err := n.db.FindQuarantines(ctx, &wide)
+	related, further, hasOthers, err := n.db.FindQuarantines(ctx, &wide)
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,10 @@ func (n *Node) resolveRelease(ctx context.Context, o *removalCommand, differs bo
 	case o.isBare && slices.ContainsFunc(related, isOwn):
 		release.Metric = wide.Metric
 		if hasOthers {
-			return n.narrowRelease(ctx, o, related)
+			if err := n.narrowRelease(o, related); err != nil {
+				return err
+			}
+			return n.checkFurtherQuarantines(o, related, further)
 		}
 
 	case isListed:
@@ -91,9 +94,8 @@ func (n *Node) resolveRelease(ctx context.Context, o *removalCommand, differs bo
 	return nil
 }
 
-// narrowRelease gives a release without nodes those of some quarantines, and likewise one without a window. If it still
-// reaches the quarantine of a further label, it is rejected unless it ends one with its own selector.
-func (n *Node) narrowRelease(ctx context.Context, o *removalCommand, quarantines []storage.Ruling) error {
+// narrowRelease gives a release without nodes those of some quarantines, and likewise one without a window.
+func (n *Node) narrowRelease(o *removalCommand, quarantines []storage.Ruling) error {
 	release := o.entry.Quarantine
 	var nodes []string
 	var span window.Span
@@ -119,22 +121,26 @@ func (n *Node) narrowRelease(ctx context.Context, o *removalCommand, quarantines
 			release.Span.From = span.From
 		}
 	}
-	if err := release.Check(); err != nil {
+	return release.Check()
+}
+
+// checkFurtherQuarantines rejects a release that reaches the quarantine of a further label, unless it ends a quarantine
+// with its own selector that overlaps that one.
+func (n *Node) checkFurtherQuarantines(o *removalCommand, related, further []storage.Ruling) error {
+	release := *o.entry.Quarantine
+	aligned, err := n.db.DeletableOf(release.Metric, release.Span)
+	if err != nil {
 		return err
 	}
+	release.Span = spanset.Enclosing(aligned, release.Span)
 
-	applied := *release
-	if aligned, err = n.db.DeletableOf(release.Metric, release.Span); err != nil {
-		return err
+	for _, other := range further {
+		endsOverlapping := func(r storage.Ruling) bool {
+			return r.Metric == release.Metric && release.Covers(&r.Quarantine) && other.MayOverlap(&r.Quarantine)
+		}
+		if other.MayOverlap(&release) && !slices.ContainsFunc(related, endsOverlapping) {
+			return match.FurtherLabelsError(o.selector)
+		}
 	}
-	applied.Span = spanset.Enclosing(aligned, release.Span)
-	if slices.ContainsFunc(quarantines, func(r storage.Ruling) bool { return r.Metric == applied.Metric && applied.Covers(&r.Quarantine) }) {
-		return nil
-	}
-
-	_, hasOthers, err := n.db.FindQuarantines(ctx, &applied)
-	if hasOthers && err == nil {
-		return match.FurtherLabelsError(o.selector)
-	}
-	return err
+	return nil
 }

@@ -128,7 +128,11 @@ func TestRemoval_WithABareSelector(t *testing.T) {
 		`m{*} n1 n3; m{v="2",*} n2; -m{*} n1`)
 	f("of a given window", `add m n1; quarantine m n1; add m{v="2"} n1; quarantine m{v="2"}; release m n1 early = rejected`, `m{*} n1; m{v="2",*}`)
 	f("around a further label", `add m n1; quarantine m n1; add m{v="2"} n1; quarantine m{v="2"}; release m n1 = 2`, `m{v="2",*}; -m{*} n1`)
-	f("of all nodes", `quarantine m early; quarantine m n1 late; add m{v="2"} n2; quarantine m{v="2"} n2 late; release m`, "")
+	f("of all nodes", `quarantine m early; quarantine m n1 late; add m{v="2"} n2; quarantine m{v="2"} n2 late; release m = rejected; `+
+		`release m early; release m`, `m{v="2",*} n2`)
+	f("of more nodes", `add m n1; quarantine m n1; add m{v="2"} n2; quarantine m{v="2"} n2; release m n1 n2 = rejected`, `m{*} n1; m{v="2",*} n2`)
+	f("partial, inside a wider one", `quarantine m{a="1"} n1 n3; quarantine m{*} n1; add m{a="1",v="2"} n1; release m{a="1"} n1 = 1`,
+		`m{a="1",*} n1 n3; m{*} n1; -m{a="1",*} n1`)
 	f("beside a wider one", `quarantine m{a="1"} n1; quarantine m n2; add m{a="1",v="2"} n1; add m{a="1"} n2; release m{a="1"} = 2`,
 		`m{*} n2; -m{a="1",*} n1 n2`)
 	f("after only", `add m{v="2"} n3; quarantine m{v="2"} n2; quarantine m{*} n1; release m{only}; release m = 0`, `m{v="2",*} n2`)

@@ -23,7 +23,6 @@ type Stats struct {
 	LeaderChanges uint64 // leader changes observed
 	Entries       uint64 // entries that this member proposed and committed
 	Batches       uint64 // batches in the entries that this member proposed and committed
-
 	Snapshots     uint64 // local snapshots, each a flush and a log truncation
 	Installs      uint64 // snapshots installed from a leader
 	SnapshotsSent uint64 // outgoing snapshots started

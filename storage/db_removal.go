@@ -76,9 +76,9 @@ func (db *DB) ExceedsMaxQuarantines(ctx context.Context, e *Entry) (exceeds bool
 	return exceeds, err
 }
 
-// FindQuarantines finds the active quarantines that may share values with a release. It returns those that name no
+// FindQuarantines finds the active quarantines that may share values with a release. It returns apart those that name a
 // further label. hasOthers is false if the release covers all their selectors, each read without its *.
-func (db *DB) FindQuarantines(ctx context.Context, release *Quarantine) (related []Ruling, hasOthers bool, err error) {
+func (db *DB) FindQuarantines(ctx context.Context, release *Quarantine) (related, further []Ruling, hasOthers bool, err error) {
 	err = db.readCatalogue(ctx, func(v *view) error {
 		uses, err := v.findLabelUses(ctx, newRemovalRun(removalCommand{Deletion: release.Deletion, kind: removalRelease}, nil))
 		if err != nil {
@@ -96,11 +96,13 @@ func (db *DB) FindQuarantines(ctx context.Context, release *Quarantine) (related
 			hasOthers = hasOthers || !isCovered
 			if isCovered || s.covers(r.Metric, single) {
 				related = append(related, r)
+			} else {
+				further = append(further, r)
 			}
 		}
 		return nil
 	})
-	return related, hasOthers, err
+	return related, further, hasOthers, err
 }
 
 // MatchLabelSets previews a delete, quarantine or release: it counts the label sets of the selector's name, and
