@@ -398,7 +398,6 @@ func TestErasure_ChangesNoResultOutsideTheDeletes(t *testing.T) {
 	})
 }
 
-// BenchmarkSweep measures a sweep that finds nothing to erase, after a hundredth of the label sets were deleted one by one.
 // BenchmarkSweep times a sweep after one delete for every hundredth label set. The delete of a window leaves the label
 // set, so that each later sweep must match it again.
 func BenchmarkSweep(b *testing.B) {
@@ -415,9 +414,11 @@ func BenchmarkSweep(b *testing.B) {
 				db.write(series...)
 			}
 
+			var want ErasedNames
 			for i := range labelSets / 100 {
 				if isWindow {
 					db.deleteLastMinute(fmt.Sprintf(format, i))
+					want.Kept.LabelSetsWithValues++
 				} else {
 					db.delete(fmt.Sprintf(format, i))
 				}
@@ -426,9 +427,7 @@ func BenchmarkSweep(b *testing.B) {
 			db.archiveAll()
 
 			for b.Loop() {
-				if got := db.sweep(nil); got.LabelSets != 0 {
-					b.Fatalf("EraseUnusedNames = %+v, want no label sets", got)
-				}
+				db.wantSweep(want)
 			}
 		})
 	}
