@@ -22,7 +22,9 @@ work as in "dmt quarantine".
 If METRIC also matches quarantined label sets with further labels, end it with * to
 release them, or with "only" to leave them. The METRIC of a quarantine needs neither: it
 releases all label sets of that quarantine. If another quarantine names a further label,
---node and the window then default to those of the quarantines that name none.
+--node and the window then default to those of the quarantines that name none. A release
+that still reaches the other one needs * or "only", unless it ends a quarantine that
+overlaps it.
 
 Values that have aged in the quarantine return in wider buckets, which permanently lowers
 the resolution of all nodes for that time. With --yes, that needs --allow-coarsening. A
