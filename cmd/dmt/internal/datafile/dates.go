@@ -19,6 +19,7 @@ type parsedDate struct {
 	separator                byte // character after the first part of the date
 
 	hour, minute, second int
+	hasFraction          bool // of a second, and it is not zero
 
 	hasUTCOffset     bool
 	utcOffsetSeconds int    // positive east of UTC
@@ -47,15 +48,29 @@ func (d *parsedDate) inferDayMonthYearOrder() string {
 }
 
 func (d *parsedDate) formatDateReadInOrder(order string) string {
-	t, err := d.toTime(order)
+	t, err := d.toDay(order)
 	if err != nil {
 		return "an invalid date"
 	}
 	return t.Format("2 January 2006")
 }
 
+// hasValidClock reports whether the time of day lies from 00:00 to 24:00, which is the next midnight.
+func (d *parsedDate) hasValidClock() bool {
+	return d.hour < 24 && d.minute < 60 && d.second < 60 || d.hour == 24 && d.minute+d.second == 0 && !d.hasFraction
+}
+
 // toTime interprets the parts in the given order, and returns the wall-clock time as a time in UTC.
 func (d *parsedDate) toTime(order string) (time.Time, error) {
+	if !d.hasValidClock() {
+		return time.Time{}, errors.New("not a valid time of day: it must lie from 00:00 to 24:00, with minutes and seconds below 60")
+	}
+	day, err := d.toDay(order)
+	return day.Add(time.Duration(3600*d.hour+60*d.minute+d.second) * time.Second), err
+}
+
+// toDay is toTime without the time of day.
+func (d *parsedDate) toDay(order string) (time.Time, error) {
 	var year, month, day int
 	for i := range 3 {
 		switch order[i] {
@@ -73,24 +88,20 @@ func (d *parsedDate) toTime(order string) (time.Time, error) {
 			day = d.dateNumbers[i]
 		}
 	}
-	if month < 1 || month > 12 || day < 1 || day > 31 || d.hour > 23 || d.minute > 59 || d.second > 59 {
+	if month < 1 || month > 12 || day < 1 || day > 31 {
 		return time.Time{}, fmt.Errorf("not a valid %s date", timeFormatDescriptions[order])
 	}
-	t := time.Date(year, time.Month(month), day, d.hour, d.minute, d.second, 0, time.UTC)
+	t := time.Date(year, time.Month(month), day, 0, 0, 0, 0, time.UTC)
 	if t.Day() != day {
 		return time.Time{}, errors.New("day is out of range for the month")
 	}
 	return t, nil
 }
 
-func isCompactDate(s string) bool {
-	return (len(s) == 8 || len(s) == 12 || len(s) == 14) && isDigits(s)
-}
-
 // parseCompactDate parses a date of 8 digits without separators, optionally followed by 4 or 6
-// digits for the time of day.
+// digits for the time of day. It leaves the ranges of the numbers to toTime.
 func parseCompactDate(s, order string) (d parsedDate, ok bool) {
-	if !isCompactDate(s) {
+	if len(s) != 8 && len(s) != 12 && len(s) != 14 || !isDigits(s) {
 		return d, false
 	}
 	for i, part := range order {
@@ -108,8 +119,7 @@ func parseCompactDate(s, order string) (d parsedDate, ok bool) {
 		}
 	}
 	d.positionOfMonthName = -1
-	_, err := d.toTime(order)
-	return d, err == nil
+	return d, true
 }
 
 var errNotTime = errors.New("neither unix time nor a date")
@@ -256,9 +266,11 @@ func (p *dateScanner) scanTimeOfDay(d *parsedDate) error {
 		}
 		if i == 2 && p.rest != "" && (p.rest[0] == '.' || p.rest[0] == ',') {
 			p.rest = p.rest[1:]
-			if _, width = p.scanNumber(); width == 0 {
+			fraction, width := p.scanNumber()
+			if width == 0 {
 				return errors.New("invalid time of day")
 			}
+			d.hasFraction = fraction > 0
 		}
 	}
 	half := meridiemPattern().FindStringSubmatch(p.rest)

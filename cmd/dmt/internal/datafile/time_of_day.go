@@ -38,8 +38,12 @@ func (f *fileFormat) timeText(cells []string) string {
 }
 
 // completeTime joins a date, which may be padded with midnight, and a time of day, which may be a whole hour.
+// The whole hour 24 stays invalid; see checkWholeHours.
 func completeTime(date, clock string) string {
-	return midnightPattern().ReplaceAllString(date, "") + " " + wholeHourPattern().ReplaceAllString(clock, "$1:00$2")
+	if !strings.HasPrefix(clock, "24") {
+		clock = wholeHourPattern().ReplaceAllString(clock, "$1:00$2")
+	}
+	return midnightPattern().ReplaceAllString(date, "") + " " + clock
 }
 
 // chooseCompletedPart sets completedPart if the columns of the time give no date in any sampled row, unless they are
@@ -194,10 +198,11 @@ func (f *fileFormat) canJoin(data []sampleRow, column int) bool {
 	failures := 0
 	for _, r := range data {
 		d, err := parseDate(completeTime(f.timeText(r.cells), normaliseCell(r.cells[column])))
+		if hour, _ := parseWholeHour(r.cells[column]); hour == 24 || err == nil && (d.hour > 24 || d.isPeriod()) {
+			return false
+		}
 		if err != nil {
 			failures++
-		} else if d.hour > 23 || d.isPeriod() {
-			return false
 		}
 	}
 	return areFew(failures, len(data))

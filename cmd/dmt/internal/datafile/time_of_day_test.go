@@ -118,6 +118,9 @@ func TestRead_WholeHours(t *testing.T) {
 	wantRows(t, joined, o, "1795428000 n 1", "1795431600 n 2", "1795428000 n 24", "1795431600 n 99")
 	wantError(t, joined, Options{Node: "n", ValueColumn: "Usage"}, "--time-column Date,Hour")
 
+	// Where it escapes the check of the sample, the whole hour 24 is still not the clock 24:00.
+	wantRows(t, "Date,Hour,Usage\n2026-11-23,10,1\nDate,Usage,Hour\n2026-11-23,2,24\n", o, "1795428000 n 1", "rejected 4")
+
 	// A file with clocks has always rejected these rows.
 	wantRows(t, "Date,Hour,Usage\n2026-11-23,10:00,1\n2026-11-23,11,2\n", o, "1795428000 n 1", "rejected 3")
 

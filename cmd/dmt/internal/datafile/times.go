@@ -184,10 +184,11 @@ func (p *timeParser) checkUnixTimeUnambiguous(s string, n truncatedDecimal) erro
 			"a day of a spreadsheet (%s: --time-format excel) or unix seconds (%s: --time-format s)",
 			s, time.Unix(days, 0).In(p.loc).Format("2006-01-02 15:04"), time.Unix(n.integerPart, 0).UTC().Format("2006-01-02 15:04 UTC"))
 	}
-	if !isCompactDate(s) {
+	d, ok := parseCompactDate(s, "ymd")
+	if !ok || d.year() < 1900 || d.year() >= 2100 {
 		return nil
 	}
-	if d, ok := parseCompactDate(s, "ymd"); ok && d.year() >= 1900 && d.year() < 2100 {
+	if _, err := d.toTime("ymd"); err == nil {
 		unit := inferUnixUnit(n.integerPart)
 		return ambiguousFormatErrorf("time %s could be a date (%04d-%02d-%02d) or %s (%s): use --time-format ymd or %s",
 			s, d.dateNumbers[0], d.dateNumbers[1], d.dateNumbers[2], timeFormatDescriptions[unit], time.Unix(n.toSeconds(unitsPerSecond[unit]), 0).UTC().Format("2006-01-02 15:04 UTC"), unit)
@@ -286,7 +287,15 @@ func (p *timeParser) dateToUnix(d *parsedDate, s string) (int64, error) {
 		return 0, fmt.Errorf("time %.40q: %w", s, err)
 	}
 	if !d.hasUTCOffset {
-		if t, err = p.resolveWallTime(t, d.zoneName); err != nil {
+		wall := t
+		t, err = p.resolveWallTime(wall, d.zoneName)
+
+		// Where the clocks change at midnight, 00:00 is skipped or repeated, but the day still ends once.
+		if err != nil && d.hour == 24 {
+			t, err = p.resolveWallTime(wall.Add(-time.Second), d.zoneName)
+			t = t.Add(time.Second)
+		}
+		if err != nil {
 			return 0, err
 		}
 	}

@@ -1,6 +1,8 @@
 package datafile
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -96,4 +98,60 @@ func TestRead_ZoneInColumnName(t *testing.T) {
 	f("Date,Time (UTC+2)", "12:00", time.Local)
 	f("Date (GMT),time", "10:00", time.Local)
 	f("date,time_utc", "11:00", time.FixedZone("", 3600)) // --tz overrides the zone in the header
+}
+
+// 24:00 of 22 November is 1795392000 in UTC, however the date and the zone are written.
+func TestRead_EndOfTheDay(t *testing.T) {
+	f := func(text, format string) {
+		t.Helper()
+		wantRows(t, "time;node;value\n"+text+";a;1\n", Options{TimeFormat: format}, "1795392000 a 1")
+	}
+	for _, text := range []string{
+		"2026-11-22T24:00", "2026-11-22 24:00:00", "2026-11-22 24:00:00.000", "2026-11-22T24:00:00Z", "2026-11-22 24:00+00:00",
+		"22.11.2026 24:00", "22/11/2026 24:00", "11/22/2026 24:00", "Nov 22, 2026 24:00:00", "20261122T240000Z",
+	} {
+		f(text, "")
+	}
+	f("202611222400", "ymd")
+	f("22.11.26 24:00", "dmy")
+	wantRows(t, "time,node,value\n2026-11-22 24:00+01:00,a,1\n2026-12-31 24:00,a,2\n2026-11-31 24:00,a,3\n9999-12-31 24:00,a,4\n",
+		Options{}, "1795388400 a 1", "1798761600 a 2", "rejected 4", "rejected 5")
+	wantRows(t, "Date,Time,node,value\n2026-11-22,24:00,a,1\n2026-11-23,01:00,a,2\n", Options{}, "1795392000 a 1", "1795395600 a 2")
+	wantError(t, "time,node,value\n03/04/2026 24:00,a,1\n", Options{}, "could be 3 April 2026 or 4 March 2026")
+	wantError(t, "time,node,value\n202611222400,a,1\n", Options{}, "use --time-format ymd")
+
+	const padded = "Datum;Uhrzeit;Wert\n22.11.2026 00:00;23:00;1\n22.11.2026 00:00;24:00;2\n"
+	wantError(t, padded, Options{Node: "a"}, "time of day: use --time-column Datum,Uhrzeit")
+	wantRows(t, padded, Options{Node: "a", TimeColumn: "Datum,Uhrzeit"}, "1795388400 a 1", "1795392000 a 2")
+}
+
+func TestRead_EndOfTheDayWhenTheClocksChange(t *testing.T) {
+	f := func(zone, text, want string) {
+		t.Helper()
+		loc, err := time.LoadLocation(zone)
+		if err != nil {
+			t.Skip(err)
+		}
+		end, err := time.Parse(time.DateTime, want)
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantRows(t, "time,node,value\n"+text+",a,1\n", Options{Location: loc}, fmt.Sprint(end.Unix(), " a 1"))
+	}
+	f("Europe/Berlin", "2026-03-29 24:00", "2026-03-29 22:00:00")     // a day of 23 hours
+	f("Europe/Berlin", "2026-10-25 24:00 CET", "2026-10-25 23:00:00") // a day of 25 hours
+	f("America/Havana", "2024-03-09 24:00", "2024-03-10 05:00:00")    // 00:00 is skipped
+	f("America/Havana", "2024-11-02 24:00", "2024-11-03 04:00:00")    // 00:00 is repeated
+	f("America/Santiago", "2024-04-06 24:00", "2024-04-07 04:00:00")  // 23:59 is repeated
+}
+
+func TestParseTime_BlamesAnInvalidClock(t *testing.T) {
+	for _, text := range []string{
+		"2026-11-22 24:01", "2026-11-22 24:00:01", "2026-11-22 24:00:00.5", "2026-11-22 25:00", "2026-11-22 10:61", "2026-11-22 10:00:61", "202611222500",
+	} {
+		p := timeParser{format: "ymd", loc: time.UTC}
+		if unix, err := p.parseTime(text); err == nil || !strings.Contains(err.Error(), "not a valid time of day") {
+			t.Errorf("parseTime(%q) = %d, %v; want an error about the time of day", text, unix, err)
+		}
+	}
 }
