@@ -14,6 +14,7 @@ func BenchmarkRead(b *testing.B) {
 	for _, c := range []struct{ name, header, row string }{
 		{"unix", "timestamp,node,value\n", "%d,web-%d,%d.25\n"},
 		{"decimal comma", "timestamp;node;value\n", "%d;web-%d;%d,25\n"},
+		{"type", "timestamp,node,value,type\n", "%d,web-%d,%d.25,cpu\n"},
 		{"JSON", "", `{"time":%d,"host":"web-%d","value":%d.25}` + "\n"},
 	} {
 		b.Run(c.name, func(b *testing.B) {

@@ -47,5 +47,8 @@ func (r *Reader) checkDoubtsAtEnd() error {
 		f.doubtf("the key %.80q would be read only up to the first space, because single quotes are plain text: "+
 			"replace them with double quotes, or select field %d by its number for the first word", keys.cutKey, keys.cutField)
 	}
+	if column := r.filter.doubtfulMix; column != nil && f.doubt == nil {
+		return &MixedError{Line: column.seen.mixedLine, text: column.describeMix()}
+	}
 	return f.doubt
 }

@@ -1,6 +1,7 @@
 package datafile
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -18,11 +19,13 @@ type rowFilter struct {
 	conditions []whereCondition
 	// columns that name each row's quantity, such as a column called "metric"
 	quantityNameColumns []quantityNameColumn
-	// distinct quantity names seen so far in each column such as "metric", keyed by the column's
-	// canonical name
-	quantityNamesSeenByColumn map[string][]string
-	hasMatchedRow             bool // at least one row met all conditions
-	ignoresDoubtfulColumns    bool // only a column that certainly names the quantity fails the load
+	// keyed by the column's canonical name, so that they outlast a header
+	quantityNamesByColumn  map[string]*quantityNames
+	hasMatchedRow          bool // at least one row met all conditions
+	ignoresDoubtfulColumns bool // only a column that certainly names the quantity fails the load
+
+	// the first column of either sort in which a series has had two quantities, or nil
+	certainMix, doubtfulMix *quantityNameColumn
 }
 
 // whereCondition combines all --where flags for one column.
@@ -39,15 +42,32 @@ type whereCondition struct {
 // quantityNameColumn is a column that names the quantity measured in each row, such as "metric" or
 // "_field".
 type quantityNameColumn struct {
-	columnIndex         int
-	name, canonicalName string
+	columnIndex int
+	name        string
 	// the column's name leaves no doubt that different texts in it are different quantities
 	isCertain bool
 	// only the words of a cell are compared, because a message may quote numbers and IDs
 	isMessage bool
 	// cells that are URLs or paths are ignored, because they do not name a measured quantity
 	mayHoldURLs bool
+
+	seen *quantityNames
 }
+
+// quantityNames holds the cells that one column has had.
+type quantityNames struct {
+	firstBySeries map[rowSeries]string
+	sizeBytes     int      // of firstBySeries
+	examples      []string // distinct; once a series is mixed, they begin with its two cells
+	mixedLine     int      // first line that gave a series a second quantity, or 0
+}
+
+// rowSeries identifies the rows that must measure one quantity.
+type rowSeries struct{ metric, node string }
+
+// maxQuantityNamesBytes bounds the memory of a quantityNames, and holds about 100,000 series. All further ones count as
+// one series, so a smaller limit would raise more needless doubts, but miss no mix.
+const maxQuantityNamesBytes = 16 << 20
 
 // isDoubtful reports whether the column may as well describe a single quantity. So it may if its first cell is a
 // number or a JSON object, as that of a row counter or of labels is.
@@ -64,8 +84,8 @@ func parseWhereCondition(text string) (column, value string, negated bool) {
 
 func newRowFilter(f *fileFormat, labels []labelColumn) (*rowFilter, error) {
 	s := &rowFilter{
-		quantityNamesSeenByColumn: map[string][]string{},
-		ignoresDoubtfulColumns:    f.options.confirmsOneQuantity || f.ignoresDoubts(),
+		quantityNamesByColumn:  map[string]*quantityNames{},
+		ignoresDoubtfulColumns: f.options.confirmsOneQuantity || f.ignoresDoubts(),
 	}
 	header := headerOrEmptyNames(f.columnNames, f.fieldCount)
 	for _, text := range f.options.Where {
@@ -171,13 +191,17 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 			continue
 		}
 
+		key := canonicalName(f.columnNames[i])
+		if s.quantityNamesByColumn[key] == nil {
+			s.quantityNamesByColumn[key] = &quantityNames{firstBySeries: map[rowSeries]string{}}
+		}
 		s.quantityNameColumns = append(s.quantityNameColumns, quantityNameColumn{
-			columnIndex:   i,
-			name:          columnNameOrNumber(f.columnNames, i),
-			canonicalName: canonicalName(f.columnNames[i]),
-			isCertain:     r == certainQuantityColumn || r == likelyQuantityColumn,
-			isMessage:     isMessage,
-			mayHoldURLs:   isMessage || r == plainNameColumn && (!generic || slices.Contains(confidences, certainQuantityColumn)),
+			columnIndex: i,
+			name:        columnNameOrNumber(f.columnNames, i),
+			seen:        s.quantityNamesByColumn[key],
+			isCertain:   r == certainQuantityColumn || r == likelyQuantityColumn,
+			isMessage:   isMessage,
+			mayHoldURLs: isMessage || r == plainNameColumn && (!generic || slices.Contains(confidences, certainQuantityColumn)),
 		})
 	}
 }
@@ -220,47 +244,65 @@ func (s *rowFilter) matchAndRecord(cells []string) bool {
 	return ok
 }
 
-// mixedQuantitiesError reports that the rows of a file measure different quantities, according to a
-// column such as "metric".
-type mixedQuantitiesError struct{ quantityNameColumn }
-
-func (e *mixedQuantitiesError) Error() string { return "different measurements in " + e.name }
-
-// checkSameQuantity returns a *mixedQuantitiesError unless a row measures the same thing as the earlier rows, according
-// to columns such as "metric".
-func (s *rowFilter) checkSameQuantity(cells []string, valueColumn int) (err error) {
+// recordQuantity sets certainMix or doubtfulMix if a row measures something else than the first row of its series,
+// according to columns such as "metric". A series is a label set on one node. For a column that certainly names the
+// quantity it spans all nodes, because a query merges them.
+func (s *rowFilter) recordQuantity(row *Row, cells []string, valueColumn int) {
 	for i := range s.quantityNameColumns {
 		column := &s.quantityNameColumns[i]
-		cell, seen := strings.TrimSpace(cells[column.columnIndex]), s.quantityNamesSeenByColumn[column.canonicalName]
-		if len(seen) == 1 && cell == seen[0] || cell == "" && len(seen) == 0 {
+		seen := column.seen
+		cell := strings.TrimSpace(cells[column.columnIndex])
+
+		series := rowSeries{metric: row.Metric}
+		if !column.isCertain {
+			series.node = row.Node
+		}
+		first, isKnown := seen.firstBySeries[series]
+		if !isKnown && seen.sizeBytes > maxQuantityNamesBytes {
+			series = rowSeries{}
+			first, isKnown = seen.firstBySeries[series]
+		}
+		if cell == first {
 			continue
 		}
 
-		first := cell
-		if len(seen) > 0 {
-			first = seen[0]
+		firstOfFile := cell
+		if len(seen.examples) > 0 {
+			firstOfFile = seen.examples[0]
 		}
 		lacksValue := valueColumn >= 0 && isMissingValue(normaliseCell(cells[valueColumn]))
 		isURL := strings.HasPrefix(cell, "/") || strings.Contains(cell, " /") || strings.Contains(cell, "://")
 		switch {
-		case column.isDoubtful(first) && (s.ignoresDoubtfulColumns || cell == "" || lacksValue), column.mayHoldURLs && isURL:
+		case column.isDoubtful(firstOfFile) && (s.ignoresDoubtfulColumns || cell == "" || lacksValue), column.mayHoldURLs && isURL:
 			continue
-		case column.isMessage && len(seen) > 0 && haveSameWords(cell, first):
+		case column.isMessage && isKnown && haveSameWords(cell, first):
 			continue
-		case column.isCertain && len(seen) == 1 && isNextNumber(first, cell): // a column "measurement" that numbers the rows
-			seen[0] = cell
-			continue
+		case column.isCertain && len(seen.examples) == 1 && isNextNumber(firstOfFile, cell):
+			// A column "measurement" may number the rows. Forget the number before.
+			clear(seen.firstBySeries)
+			seen.sizeBytes = 0
+			seen.examples[0] = cell
+			isKnown = false
 		}
 
-		if !slices.Contains(seen, cell) && len(seen) < maxListedItems {
-			seen = append(seen, cell)
-			s.quantityNamesSeenByColumn[column.canonicalName] = seen
+		if !isKnown {
+			// Clone, so that the map does not keep whole lines in memory.
+			series.node = strings.Clone(series.node)
+			seen.firstBySeries[series] = strings.Clone(cell)
+			seen.sizeBytes += 128 + len(series.node) + len(cell)
+		} else if seen.mixedLine == 0 {
+			seen.mixedLine = row.Line
+			seen.examples = []string{first}
+			if column.isDoubtful(first) {
+				s.doubtfulMix = cmp.Or(s.doubtfulMix, column)
+			} else {
+				s.certainMix = cmp.Or(s.certainMix, column)
+			}
 		}
-		if len(seen) > 1 && err == nil {
-			err = &mixedQuantitiesError{*column}
+		if len(seen.examples) < maxListedItems && !slices.Contains(seen.examples, cell) {
+			seen.examples = append(seen.examples, cell)
 		}
 	}
-	return err
 }
 
 // haveSameWords reports whether two messages differ only in words with digits.
@@ -275,30 +317,28 @@ func isNextNumber(previous, next string) bool {
 	return err == nil && next == strconv.FormatInt(n+1, 10)
 }
 
-// mixedQuantitiesAdvice suggests flags for loading a file whose rows measure different things.
-func (s *rowFilter) mixedQuantitiesAdvice(column quantityNameColumn) string {
+// describeMix names the quantities of a mixed column, and the flags for loading its file.
+func (c *quantityNameColumn) describeMix() string {
 	value := "VALUE"
-	for _, seen := range s.quantityNamesSeenByColumn[column.canonicalName][:2] {
+	for _, seen := range c.seen.examples[:2] {
 		if seen != "" && len(seen) <= maxKeyPathBytes {
 			value = seen
 		}
 	}
 	// in the output of the load tester k6, the response time is the most likely choice
-	if slices.Contains(s.quantityNamesSeenByColumn[column.canonicalName], "http_req_duration") {
+	if slices.Contains(c.seen.examples, "http_req_duration") {
 		value = "http_req_duration"
 	}
 
-	advice := fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(column.name+"="+value), shell.Quote(column.name))
-	if column.isDoubtful(s.quantityNamesSeenByColumn[column.canonicalName][0]) {
-		advice += "; if they are one measurement, add --label-column none"
+	const confirm = "if they are one measurement, add --label-column none"
+	advice := fmt.Sprintf("choose one, as with --where %s, or keep them apart with --label-column %s", shell.Quote(c.name+"="+value), shell.Quote(c.name))
+	switch {
+	case c.isMessage: // mostly the outcomes of one measurement, of which --where would drop some
+		advice = confirm + "; otherwise " + advice
+	case c.isDoubtful(c.seen.examples[0]):
+		advice += "; " + confirm
 	}
-	return advice
-}
-
-// mixedQuantitiesMessage returns the message of the error that ends a load because its rows measure
-// different quantities.
-func (s *rowFilter) mixedQuantitiesMessage(e *mixedQuantitiesError) string {
-	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", e.name, quoteList(s.quantityNamesSeenByColumn[e.canonicalName]), s.mixedQuantitiesAdvice(e.quantityNameColumn))
+	return fmt.Sprintf("the column %.80q has %s, which would be mixed in one metric: %s", c.name, quoteList(c.seen.examples), advice)
 }
 
 // doubtSpelling raises a doubt if a value of --where occurs only in another case.

@@ -1,6 +1,7 @@
 package datafile
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -64,6 +65,64 @@ func TestRead_RefusesLikelyMixturesUnlessConfirmed(t *testing.T) {
 	f(`{"time":1795428000,"host":"a","value":1,"tags":{"metric":"x"}}` + "\n" + `{"time":1795428000,"host":"a","value":1,"tags":{"metric":"y"}}`)
 
 	wantError(t, csvTable("time,host,value,metric", "a,1,cpu", "a,2,mem"), confirmed, "would be mixed")
+}
+
+// A second message ends the reading only after the last row, and only if nothing else is in doubt.
+func TestRead_ReturnsAllRowsBeforeMixedError(t *testing.T) {
+	line := func(message string, status int) string {
+		return fmt.Sprintf(`{"time":1795428000,"host":"a","duration":1,"status":%d,"msg":%q}`+"\n", status, message)
+	}
+	text := line("done", 200) + line("done", 200) + line("failed", 500) + strings.Repeat(line("done", 200), 2*kindSampleRows)
+
+	rows, _, err := readAll(strings.NewReader(text), Options{})
+	if mixed, ok := errors.AsType[*MixedError](err); !ok || mixed.Line != 3 || len(rows) != 3+2*kindSampleRows {
+		t.Errorf("two messages give %d rows and %v; want all rows and a *MixedError for line 3", len(rows), err)
+	}
+	wantError(t, text, Options{}, `line 3: the column "msg" has "done", "failed", which would be mixed in one metric: `+
+		"if they are one measurement, add --label-column none; otherwise choose one, as with --where msg=failed")
+
+	byStatus := Options{Metric: "m", LabelColumns: []string{"status"}}
+	wantWarning(t, text, byStatus, "")
+	wantError(t, text+line("retried", 500), byStatus, `line 2004: the column "msg" has "failed", "retried", which`)
+
+	wantError(t, csvTable("time,host,value,type,count", "a,1,x,2", "a,2,y,3"), Options{}, "--count-column count")
+	wantError(t, csvTable("time,host,value,type,metric", "a,1,x,cpu", "a,2,y,cpu", "a,3,y,mem"), Options{}, "--where metric=mem")
+}
+
+func TestRead_ComparesMeasurementsWithinASeries(t *testing.T) {
+	for _, column := range []string{"sensor", "type", "name"} {
+		text := csvTable("time,host,value,"+column, "a,1,x", "b,2,y", "a,3,x", "b,4,y")
+		wantWarning(t, text, Options{}, "")
+		wantError(t, text+"1795428000,b,5,x\n", Options{}, `line 6: the column "`+column+`" has "y", "x", which`)
+		wantError(t, text+"time,"+column+",host,value\n1795428000,y,a,5\n", Options{}, "line 7: ")
+		wantError(t, text, Options{NodeColumn: noColumn, Node: "all"}, "line 3: ")
+	}
+	wantError(t, csvTable("time,web-1,web-2,name", "1,2,x", "1,2,y"), Options{Wide: true}, "--where name=y")
+
+	// These columns name the measurement, whichever node has it. Only a label keeps their rows apart.
+	for _, column := range []string{"metric", "variable"} {
+		text := csvTable("time,host,value,group,"+column, "a,1,c,cpu", "b,2,m,memory")
+		wantError(t, text, Options{}, "--where "+column+"=memory")
+		wantWarning(t, text, Options{Metric: "m", LabelColumns: []string{"group"}}, "")
+	}
+	numbered := csvTable("time,host,value,group,measurement", "a,1,x,1", "a,1,y,1", "a,1,x,2", "a,1,y,2", "a,1,x,3")
+	wantWarning(t, numbered, Options{Metric: "m", LabelColumns: []string{"group"}}, "")
+}
+
+// Beyond the limit of memory, further nodes are compared with each other, so that none has two measurements unnoticed.
+func TestRecordQuantity_BoundsItsMemory(t *testing.T) {
+	seen := &quantityNames{firstBySeries: map[rowSeries]string{}}
+	filter := rowFilter{quantityNameColumns: []quantityNameColumn{{seen: seen}}}
+	const nodes = 200
+	long := strings.Repeat("x", 2*maxQuantityNamesBytes/nodes)
+	for i := range nodes {
+		filter.recordQuantity(&Row{Line: i + 1, Node: fmt.Sprint(i)}, []string{long}, -1)
+	}
+	filter.recordQuantity(&Row{Line: nodes + 1, Node: fmt.Sprint(nodes - 1)}, []string{"y"}, -1)
+
+	if len(seen.firstBySeries) > nodes/2+1 || seen.mixedLine != nodes+1 {
+		t.Errorf("%d series are kept, and line %d is mixed; want at most %d, and line %d", len(seen.firstBySeries), seen.mixedLine, nodes/2+1, nodes+1)
+	}
 }
 
 func TestRead_Where(t *testing.T) {

@@ -172,7 +172,7 @@ func (r *Reader) DescribeFormat() string {
 		}
 	}
 	for _, column := range r.filter.quantityNameColumns {
-		if seen := r.filter.quantityNamesSeenByColumn[column.canonicalName]; !column.mayHoldURLs && len(seen) == 1 && !column.isDoubtful(seen[0]) {
+		if seen := column.seen.examples; !column.mayHoldURLs && len(seen) == 1 && !column.isDoubtful(seen[0]) {
 			fmt.Fprintf(&b, " where %q is %s", intake.Shorten(column.name, 80), intake.Shorten(seen[0], 80))
 		}
 	}

@@ -99,9 +99,19 @@ func (r *Reader) Unterminated() bool { return r.splitter.rowLacksLineEnding }
 
 // Read returns the next row, or io.EOF after the last one. For an invalid row the error is a
 // *RejectedRow, and reading can continue. For a row with two interpretations it is an
-// *AmbiguousError, which also replaces io.EOF if the rows have raised a doubt.
+// *AmbiguousError, which also replaces io.EOF if the rows have raised a doubt. Without
+// another doubt, a *MixedError may replace io.EOF.
 func (r *Reader) Read() (Row, error) {
 	row, err := r.readRow()
+	if column := r.filter.certainMix; column != nil {
+		// Read some more rows, so that the error can list more of the measurements.
+		for range kindSampleRows {
+			if _, err := r.readRow(); err != nil && !isRejectedRow(err) {
+				break
+			}
+		}
+		return Row{}, &AmbiguousError{column.seen.mixedLine, column.describeMix()}
+	}
 	if err == nil {
 		return row, nil
 	}
@@ -110,17 +120,6 @@ func (r *Reader) Read() (Row, error) {
 	}
 	if rejected, ok := errors.AsType[*RejectedRow](err); ok && r.headerOfLastRejectedRow != r.format.headerText && r.headerErr == nil {
 		rejected.Header, r.headerOfLastRejectedRow = r.format.headerText, r.format.headerText
-	}
-	if mixed, ok := errors.AsType[*mixedQuantitiesError](err); ok {
-		line := r.splitter.lineNumber
-		// Read some more rows, so that the error can list more of the different measurements in the
-		// file.
-		for range kindSampleRows {
-			if _, err := r.readRow(); err != nil && !isRejectedRow(err) && !errors.As(err, new(*mixedQuantitiesError)) {
-				break
-			}
-		}
-		return Row{}, &AmbiguousError{line, r.filter.mixedQuantitiesMessage(mixed)}
 	}
 	return Row{}, err
 }
@@ -179,9 +178,6 @@ var tableFooterPattern = lazy.Regexp(`^\s*(\(\d+ \pL+( \pL+)?\)|\d+ rows? in set
 // for a header, a comment, a footer, a line without the key of the value, or a row that --where
 // excludes. Otherwise it returns the error for the user.
 func (r *Reader) classifyLineError(err error) error {
-	if errors.As(err, new(*mixedQuantitiesError)) {
-		return err
-	}
 	if errors.Is(err, errTooManyLabelSets) || errors.Is(err, errIncompleteExport) {
 		return fmt.Errorf("line %d: %w", r.splitter.lineNumber, err)
 	}
@@ -274,9 +270,6 @@ func (r *Reader) parseRow() (row Row, err error) {
 	if !r.filter.matchAndRecord(cells) {
 		return row, errFiltered
 	}
-	if err := r.filter.checkSameQuantity(cells, f.valueColumn); err != nil {
-		return row, err
-	}
 	if f.countColumn >= 0 {
 		if row.Count, err = f.parseCount(cells[f.countColumn]); err != nil {
 			return row, err
@@ -291,11 +284,13 @@ func (r *Reader) parseRow() (row Row, err error) {
 		return row, err
 	}
 	if f.nodeByColumn != nil {
+		r.filter.recordQuantity(&row, cells, f.valueColumn)
 		return row, r.parseRowWithColumnPerNode(row, cells)
 	}
 	if row.Node, err = r.parseNode(cells); err != nil {
 		return row, err
 	}
+	r.filter.recordQuantity(&row, cells, f.valueColumn)
 	if f.unitColumn >= 0 {
 		if unit := normaliseCell(cells[f.unitColumn]); !isMissingValue(unit) && !isUnit(unit) {
 			if err := r.handleUnknownUnit(unit); err != nil {
