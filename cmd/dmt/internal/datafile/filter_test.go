@@ -169,6 +169,36 @@ func TestRead_LabelColumns(t *testing.T) {
 	}
 }
 
+func TestDescribeFormat_NamesUnusedColumns(t *testing.T) {
+	f := func(text string, o Options, want string) {
+		t.Helper()
+		_, form, err := readAll(strings.NewReader(text), o)
+		_, unused, _ := strings.Cut(form, "; unused ")
+		if err != nil || strings.TrimSuffix(unused, " (see --label-column)") != want {
+			t.Errorf("%.200q is described as %q, %v; want the unused columns %s", text, form, err, want)
+		}
+	}
+	text := csvTable("time,host,value,route,status,id,dc,unit", "a,1,/,200,1,eu,ms", "b,1,/,500,2,eu,s", "a,2,/x,200,3,eu,ms", "b,2,/x,200,4,eu,s")
+	f(text, Options{}, `"route", "status"`)
+	f(text+text, Options{}, `"route", "status", "id"`)
+	f(text, Options{Metric: "m", LabelColumns: []string{"route"}}, `"status"`)
+	f(text, Options{Where: []string{"status=200"}}, "")
+	f(csvTable("time,web-1,web-2,dc", "1,2,eu", "2,1,us", "1,2,eu", "2,1,us"), Options{Wide: true}, `"dc"`)
+	f(strings.Repeat("1795428000,a,1,200\n1795428000,a,1,500\n", 2), Options{NodeColumn: "2", ValueColumn: "3"}, "4")
+
+	const object = `{"time":1795428000,"host":"a","value":1,"res":{"code":%d}}` + "\n"
+	f(strings.Repeat(fmt.Sprintf(object+object, 200, 500), 2)+`{"msg":"stopping"}`, Options{}, `"res.code"`)
+
+	x, y := "a,1"+strings.Repeat(",x", 7), "a,1"+strings.Repeat(",y", 7)
+	f(csvTable("time,host,value,a\x1b\\z,b,c,d,e,f,g", x, y, x, y), Options{}, `"a \\z", "b", "c", "d", "e" and 2 more`)
+
+	var ids []string
+	for i := range 4 * maxLabelLikeValues {
+		ids = append(ids, fmt.Sprintf("a,1,r%d,r%d", i%maxLabelLikeValues, i%(maxLabelLikeValues+1)))
+	}
+	f(csvTable("time,host,value,few,many", ids...), Options{}, `"few"`)
+}
+
 func TestRead_FlagsMatchRespelledColumns(t *testing.T) {
 	o := Options{Metric: "m", TimeColumn: "seen_at", NodeColumn: "probe-id", ValueColumn: "round_trip",
 		Where: []string{"metric_name=rtt"}, LabelColumns: []string{"code=status_code"}}

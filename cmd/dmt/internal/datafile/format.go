@@ -55,6 +55,8 @@ type fileFormat struct {
 	// rejected
 	rejectsUnknownUnits bool
 
+	unusedColumns []string // quoted names of the columns that could be labels; see findUnusedColumns
+
 	warnings []string
 	doubt    error // see doubtf
 }
@@ -144,6 +146,9 @@ func (l *columnLayout) quoteName(i int) string {
 // describeColumn returns a phrase that identifies column i in a message.
 func (l *columnLayout) describeColumn(i int) string { return "the column " + l.quoteName(i) }
 
+// maxUnusedColumns is the most unused columns that DescribeFormat names. More would bury the rest of its line.
+const maxUnusedColumns = 5
+
 // DescribeFormat returns a one-line description of the detected format. The description is complete
 // only after all rows have been read.
 func (r *Reader) DescribeFormat() string {
@@ -192,6 +197,11 @@ func (r *Reader) DescribeFormat() string {
 	}
 	for i, c := range r.labeller.columns {
 		b.WriteString([]string{", labels ", " and "}[min(i, 1)] + c.labelName)
+	}
+	if unused := f.unusedColumns; len(unused) > maxUnusedColumns {
+		fmt.Fprintf(&b, "; unused %s and %d more (see --label-column)", strings.Join(unused[:maxUnusedColumns], ", "), len(unused)-maxUnusedColumns)
+	} else if unused != nil {
+		fmt.Fprintf(&b, "; unused %s (see --label-column)", strings.Join(unused, ", "))
 	}
 	if r.linesWithoutValueKey > 0 {
 		fmt.Fprintf(&b, "; skipped lines without %s: %d", f.quoteName(f.valueColumn), r.linesWithoutValueKey)

@@ -56,6 +56,7 @@ func (f *fileFormat) inferCellFormats(rows []sampleRow) error {
 	f.checkUnitsInLabel(matching, labeller.columns)
 	f.checkNodesOfWideFile(matching, labeller.columns)
 	f.checkSummaryTable(matching, labeller.columns)
+	f.findUnusedColumns(matching, labeller.columns)
 	return nil
 }
 

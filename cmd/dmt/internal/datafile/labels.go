@@ -66,6 +66,38 @@ func findLabelColumns(flags, header []string) (labels []labelColumn, err error) 
 	return labels, nil
 }
 
+// maxLabelLikeValues is the most values of a column that is suggested as a label. With more, columns of other
+// measurements would be suggested too; with fewer, those of routes would be missed.
+const maxLabelLikeValues = 50
+
+// findUnusedColumns records the columns without a role that could be labels. Such a column has 2 to maxLabelLikeValues
+// values in the sample, and at most one for every two rows. JSON objects and lists are no values.
+func (f *fileFormat) findUnusedColumns(rows []sampleRow, labels []labelColumn) {
+	// Other lines of a log, and repeated headers, would make constant columns vary.
+	rows = slices.DeleteFunc(slices.Clone(rowsBeforeSecondHeader(rows, f.columnNames)), func(r sampleRow) bool {
+		return f.valueColumn >= 0 && r.cells[f.valueColumn] == "" || slices.Equal(r.cells, f.columnNames)
+	})
+	limit := min(maxLabelLikeValues, len(rows)/2)
+
+	for i := range f.fieldCount {
+		if f.hasRole(i, labels) || i == f.unitColumn || f.nodeByColumn != nil && f.nodeByColumn[i] != "" {
+			continue
+		}
+
+		var values []string
+		for j := 0; j < len(rows) && len(values) <= limit; j++ {
+			cell := strings.TrimSpace(rows[j].cells[i])
+			isNested := f.delimiter == 0 && (strings.HasPrefix(cell, "{") || strings.HasPrefix(cell, "["))
+			if !isNested && !slices.Contains(values, cell) {
+				values = append(values, cell)
+			}
+		}
+		if 2 <= len(values) && len(values) <= limit {
+			f.unusedColumns = append(f.unusedColumns, f.quoteName(i))
+		}
+	}
+}
+
 // rowLabeller builds each row's metric from the base metric and the row's label columns.
 type rowLabeller struct {
 	columns       []labelColumn
