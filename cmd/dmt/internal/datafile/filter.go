@@ -26,6 +26,7 @@ type rowFilter struct {
 
 	// the first column of either sort in which a series has had two quantities, or nil
 	certainMix, doubtfulMix *quantityNameColumn
+	seriesBuf               []byte
 }
 
 // whereCondition combines all --where flags for one column.
@@ -56,14 +57,11 @@ type quantityNameColumn struct {
 
 // quantityNames holds the cells that one column has had.
 type quantityNames struct {
-	firstBySeries map[rowSeries]string
-	sizeBytes     int      // of firstBySeries
-	examples      []string // distinct; once a series is mixed, they begin with its two cells
-	mixedLine     int      // first line that gave a series a second quantity, or 0
+	firstBySeries map[string]string // keyed by the metric and the node; see recordQuantity
+	sizeBytes     int               // of firstBySeries
+	examples      []string          // distinct; once a series is mixed, they begin with its two cells
+	mixedLine     int               // first line that gave a series a second quantity, or 0
 }
-
-// rowSeries identifies the rows that must measure one quantity.
-type rowSeries struct{ metric, node string }
 
 // maxQuantityNamesBytes bounds the memory of a quantityNames, and holds about 100,000 series. All further ones count as
 // one series, so a smaller limit would raise more needless doubts, but miss no mix.
@@ -193,7 +191,7 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 
 		key := canonicalName(f.columnNames[i])
 		if s.quantityNamesByColumn[key] == nil {
-			s.quantityNamesByColumn[key] = &quantityNames{firstBySeries: map[rowSeries]string{}}
+			s.quantityNamesByColumn[key] = &quantityNames{firstBySeries: map[string]string{}}
 		}
 		s.quantityNameColumns = append(s.quantityNameColumns, quantityNameColumn{
 			columnIndex: i,
@@ -253,14 +251,16 @@ func (s *rowFilter) recordQuantity(row *Row, cells []string, valueColumn int) {
 		seen := column.seen
 		cell := strings.TrimSpace(cells[column.columnIndex])
 
-		series := rowSeries{metric: row.Metric}
+		series := append(s.seriesBuf[:0], row.Metric...)
 		if !column.isCertain {
-			series.node = row.Node
+			series = append(append(series, 0xff), row.Node...) // that byte cannot occur in valid UTF-8
 		}
-		first, isKnown := seen.firstBySeries[series]
+		s.seriesBuf = series
+
+		first, isKnown := seen.firstBySeries[string(series)]
 		if !isKnown && seen.sizeBytes > maxQuantityNamesBytes {
-			series = rowSeries{}
-			first, isKnown = seen.firstBySeries[series]
+			series = nil
+			first, isKnown = seen.firstBySeries[""]
 		}
 		if cell == first {
 			continue
@@ -286,10 +286,8 @@ func (s *rowFilter) recordQuantity(row *Row, cells []string, valueColumn int) {
 		}
 
 		if !isKnown {
-			// Clone, so that the map does not keep whole lines in memory.
-			series.node = strings.Clone(series.node)
-			seen.firstBySeries[series] = strings.Clone(cell)
-			seen.sizeBytes += 128 + len(series.node) + len(cell)
+			seen.firstBySeries[string(series)] = strings.Clone(cell) // the cell would keep its whole line in memory
+			seen.sizeBytes += 128 + len(series) + len(cell)
 		} else if seen.mixedLine == 0 {
 			seen.mixedLine = row.Line
 			seen.examples = []string{first}

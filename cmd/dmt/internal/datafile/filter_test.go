@@ -111,7 +111,7 @@ func TestRead_ComparesMeasurementsWithinASeries(t *testing.T) {
 
 // Beyond the limit of memory, further nodes are compared with each other, so that none has two measurements unnoticed.
 func TestRecordQuantity_BoundsItsMemory(t *testing.T) {
-	seen := &quantityNames{firstBySeries: map[rowSeries]string{}}
+	seen := &quantityNames{firstBySeries: map[string]string{}}
 	filter := rowFilter{quantityNameColumns: []quantityNameColumn{{seen: seen}}}
 	const nodes = 200
 	long := strings.Repeat("x", 2*maxQuantityNamesBytes/nodes)
