@@ -11,21 +11,15 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A Load reads its input in chunks of loadChunkValues values, and sends each chunk as one or more
-// batches. An input sketch counts as loadSketchWeight values.
-//
-// These constants must not change. They determine the content of each batch, and the cluster
-// identifies a batch only by its sequence number. A load resumed with other constants could
-// duplicate or skip values.
-const (
-	loadChunkValues  = 20_000
-	loadSketchWeight = 20
-)
+// loadSketchWeight is the number of values as which an input sketch counts towards a chunk. Like
+// clienthook.LoadChunkValues, it must not change: a resumed load could duplicate or skip values.
+const loadSketchWeight = 20
 
 // LoadOptions configure a Load. The zero value suits most uses.
 type LoadOptions struct {
@@ -80,6 +74,7 @@ type Load struct {
 	precision      int // the cluster's sketch precision
 	baseWidth      window.Width
 	clusterClockMs int64
+	chunkValues    int // each chunk of the input is sent as one or more batches
 	// an earlier run sent the batches up to this sequence number
 	resumeAfterSeq uint64
 
@@ -149,7 +144,7 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 	}
 	l := &Load{
 		client: c, options: o, producerID: id, clusterID: st.ClusterID, precision: st.Precision,
-		baseWidth: window.Width(width / time.Second), clusterClockMs: st.Clock.UnixMilli(),
+		baseWidth: window.Width(width / time.Second), clusterClockMs: st.Clock.UnixMilli(), chunkValues: clienthook.LoadChunkValues,
 		entryIndexByRow: make(map[loadRowKey]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
 	}
 	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, callTimeout))
@@ -160,18 +155,11 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 // fetchProcessedSeq returns the sequence number up to which the cluster has processed all
 // batches of the load.
 func (l *Load) fetchProcessedSeq(ctx context.Context) (uint64, error) {
-	processed, err := l.fetchProcessedSeqs(ctx, [][16]byte{l.producerID})
-	return processed[l.producerID], err
-}
-
-// fetchProcessedSeqs is fetchProcessedSeq for any producers. The result lacks those that the cluster does not know.
-func (l *Load) fetchProcessedSeqs(ctx context.Context, ids [][16]byte) (map[[16]byte]uint64, error) {
-	res, err := internalClient{l.client}.Settled(ctx, ids)
-	processed := make(map[[16]byte]uint64)
-	for _, p := range res.GetProducers() {
-		processed[[16]byte(p.GetProducer())] = p.GetLow()
+	res, err := internalClient{l.client}.Settled(ctx, [][16]byte{l.producerID})
+	if len(res.GetProducers()) == 0 {
+		return 0, err
 	}
-	return processed, err
+	return res.GetProducers()[0].GetLow(), err
 }
 
 // Resumed reports whether an earlier run had already sent part of the load.
@@ -270,7 +258,7 @@ func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
 // chunkEntries received the input, and sends the unsent input once there is enough of it.
 func (l *Load) recordAddedInput(ctx context.Context, entry uint32, size int) error {
 	l.entryIndexByInput = append(l.entryIndexByInput, entry)
-	if l.chunkSize += size; l.chunkSize < loadChunkValues {
+	if l.chunkSize += size; l.chunkSize < l.chunkValues {
 		return nil
 	}
 	return l.sendChunk(ctx)
@@ -363,26 +351,6 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 	return l.startBatch(ctx, b)
 }
 
-// mark implements clienthook.MarkLoad.
-func (l *Load) mark(ctx context.Context, ids [][16]byte) error {
-	if err := l.awaitBatches(0); err != nil || len(ids) == 0 {
-		return err
-	}
-	processed, err := l.fetchProcessedSeqs(ctx, ids)
-	if err != nil {
-		return err
-	}
-	for _, id := range ids {
-		// Use a new sequence number, so that the cluster remembers the producer for another week. A
-		// duplicate batch would not extend that time.
-		message := &dmtv1.Batch{Producer: id[:], Seq: processed[id] + 1, SeenMs: l.clusterClockMs, ClusterId: l.clusterID}
-		if l.err = l.startBatch(ctx, &loadBatch{message: message, done: make(chan struct{})}); l.err != nil {
-			break
-		}
-	}
-	return l.awaitBatches(0)
-}
-
 // startBatch sends a batch on a new goroutine.
 func (l *Load) startBatch(ctx context.Context, b *loadBatch) error {
 	started := l.client.sender.goUnlessClosed(func() {
@@ -459,9 +427,7 @@ func (l *Load) awaitBatches(limit int) error {
 			l.err = cmp.Or(l.err, b.err)
 			continue
 		}
-		if len(b.valueCounts) > 0 { // keep the empty batches of Load.mark out of the statistics
-			l.recordResult(b)
-		}
+		l.recordResult(b)
 	}
 	return l.err
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -69,6 +70,40 @@ func (db *DB) EachDeleteOfAnyName(ctx context.Context, visit func(Deletion)) err
 	})
 }
 
+// DeletesSince returns the serial of a name's newest delete, or 0. It visits the deletes that have a higher serial than
+// after, with their whole windows, and encoded for ParseHiddenDeletion. Only those of ClusterFormat11 have a serial.
+func (db *DB) DeletesSince(ctx context.Context, name string, after int64, visit func(serial int64, span window.Span, hidden []byte)) (newest int64, err error) {
+	if !db.HasDeletes() {
+		return 0, nil
+	}
+
+	err = db.readCatalogue(ctx, func(v *view) error {
+		for _, hasStoredSpan := range []bool{false, true} {
+			_, err := wasFound(v.eachDelete(ctx, deleteRange{name, &hasStoredSpan}, func(r *deleteRecord) error {
+				newest = max(newest, r.serial)
+				if r.serial <= max(0, after) {
+					return errFound
+				}
+				visit(r.serial, r.Span, r.appendWords(r.Deletion.append(nil)))
+				return nil
+			}))
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return newest, err
+}
+
+// ParseHiddenDeletion decodes a delete of DB.DeletesSince, which is in the form of Deletion.Hide.
+func ParseHiddenDeletion(hidden []byte) (Deletion, error) {
+	r := binread.Reader{Rest: hidden}
+	d := readDeletion(&r)
+	d.readWords(&r)
+	return d, r.Done()
+}
+
 // Exclusions returns the active quarantines and releases of a metric name in log order, and then the newest delete that
 // EachDelete has, with its serial as Index. So the result changes with each command that excludes values on purpose. The
 // caller must not modify Nodes.
@@ -90,7 +125,7 @@ func (db *DB) eachStoredDelete(ctx context.Context, name string, visit func(*del
 		return nil
 	}
 	return db.readCatalogue(ctx, func(v *view) error {
-		return v.eachDelete(ctx, deleteRange{name: name, isStored: true}, func(r *deleteRecord) error {
+		return v.eachDelete(ctx, deleteRange{name: name, hasStoredSpan: new(true)}, func(r *deleteRecord) error {
 			if r.storedFrom == window.MaxTime {
 				return nil
 			}

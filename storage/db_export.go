@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"errors"
 	"math"
 	"time"
 
@@ -20,19 +21,6 @@ import (
 //
 // grid is as in federation.Options.Grid.
 func (db *DB) Sketches(ctx context.Context, q window.Query, grid federation.Grid, onPart func([]Row) error) (index uint64, err error) {
-	return db.exportSketches(ctx, q, grid, 0, onPart)
-}
-
-// MergedSketches is Sketches for a caller that needs no finer buckets than those of a width. It merges finer rows into the
-// widest tier that divides the width. Such a row has only the values within the window, and a bucket may have several.
-func (db *DB) MergedSketches(ctx context.Context, q window.Query, width window.Width, onPart func([]Row) error) error {
-	_, err := db.exportSketches(ctx, q, federation.Grid{}, width, onPart)
-	return err
-}
-
-func (db *DB) exportSketches(
-	ctx context.Context, q window.Query, grid federation.Grid, mergedTo window.Width, onPart func([]Row) error,
-) (index uint64, err error) {
 	if err := checkExportWindow(q); err != nil {
 		return 0, err
 	}
@@ -47,13 +35,40 @@ func (db *DB) exportSketches(
 			release := s.pin(p.view, 0, pinnedExportError{})
 			defer release()
 
-			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: s.send, mergedTo: mergedTo, lastSentAt: time.Now()}
+			e := &sketchExporter{rowMerger: newRowMerger(p.scanner), send: s.send, lastSentAt: time.Now()}
 			defer evaluate.PutAccumulator(e.acc)
 			index = p.index
 			return e.run(p)
 		})
 	})
 	return index, err
+}
+
+// BucketsQuery selects the buckets of DB.EachBucketWithValues.
+type BucketsQuery struct {
+	Name  string
+	Nodes []string // IDs
+	Span  window.Span
+	// VisitorOf returns the function for the buckets of a metric, or nil to skip it. That gets an index into Nodes. Neither
+	// may read from the DB.
+	VisitorOf func(window.Metric) func(node int, bucket window.Span)
+}
+
+// EachBucketWithValues visits the buckets that Sketches would return, and the quarantined ones, without reading a
+// sketch. It also reports whether the name has any values, at any time.
+func (db *DB) EachBucketWithValues(ctx context.Context, q BucketsQuery) (nameHasValues bool, _ error) {
+	limits := db.queryLimits.withoutRowLimit()
+	limits.maxLabelSets = math.MaxInt
+
+	for _, isQuarantined := range []bool{false, true} {
+		req := queryRequest{query: window.Query{Metric: window.Metric(q.Name), Span: q.Span, Quarantined: isQuarantined}}
+		err := db.withPlanner(ctx, req, limits, func(p *planner) error { return p.eachBucketWithValues(q) })
+		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+			return false, err
+		}
+		nameHasValues = nameHasValues || err == nil
+	}
+	return nameHasValues, nil
 }
 
 // Walk calls fn for every row of the logical content, with head and file merged, and returns the

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"math"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
@@ -180,4 +181,33 @@ func (db *DB) ExpiredStreams(limit int) []IdleStream {
 	table, expiryMs := db.marks, db.appliedState.expiryClockMs
 	db.mu.RUnlock()
 	return lists.Map(table.ExpiredStreams(db.mu.RLocker(), expiryMs, limit), toIdleStream)
+}
+
+// LedgerKey returns the key of a record in the ledger of loads, which needs ClusterFormat11. The first byte of its value
+// is 0, or 1 if it expires after MarkMemory.
+func LedgerKey(identity string) MarkKey { return marks.LedgerKey(identity) }
+
+// SurplusLedgerRecords returns the removals of up to limit records of the ledger. If it has more than maxCount, they are
+// those that expire first, and then the oldest. Otherwise they are the expired ones.
+func (db *DB) SurplusLedgerRecords(maxCount, limit int) []Marked {
+	db.mu.RLock()
+	table, count, byMs := db.marks, db.marks.LedgerCount(), db.appliedState.expiryClockMs
+	db.mu.RUnlock()
+
+	switch {
+	case count == 0:
+		return nil
+	case count > maxCount:
+		byMs = math.MaxInt64
+	}
+	return lists.Map(table.ExpiringLedgerRecords(db.mu.RLocker(), byMs, limit), func(s marks.IdleStream) Marked {
+		return Marked{Marks: []Mark{{Key: s.Key, Before: s.Hash}}}
+	})
+}
+
+// LedgerCount returns the number of records in the ledger of loads.
+func (db *DB) LedgerCount() int {
+	db.mu.RLock()
+	defer db.mu.RUnlock()
+	return db.marks.LedgerCount()
 }

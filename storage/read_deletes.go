@@ -52,16 +52,20 @@ func eachDeleteRow(tx *bbolt.Tx, s *state, prefix []byte, visit func(*deleteReco
 // deleteRange selects the records of a metric name, or all if it is the zero value.
 type deleteRange struct {
 	name string
-	// isStored allows a reader to skip the records without a storedSpan. It visits the others newest first.
-	isStored bool
+	// hasStoredSpan, if set, allows a reader to skip the records that have none, or those that have one. It visits the
+	// others newest first.
+	hasStoredSpan *bool
 }
 
 func (v *view) eachDelete(ctx context.Context, of deleteRange, visit func(*deleteRecord) error) error {
 	var prefix []byte
 	if of.name != "" {
 		prefix = binary.BigEndian.AppendUint64(nil, erasure.Hash(of.name))
-		if of.isStored {
-			prefix = append(prefix, 1)
+		if of.hasStoredSpan != nil {
+			prefix = append(prefix, 0)
+			if *of.hasStoredSpan {
+				prefix[8] = 1
+			}
 		}
 	}
 
@@ -91,18 +95,21 @@ type DeleteFilter struct {
 	// IgnoresOtherLabels means that a series meets any condition on a label whose name is not in Texts.
 	IgnoresOtherLabels bool
 
-	deletes []Deletion
+	deletes []RevealedDelete // still hidden
 }
 
 // Add takes a delete in the form of Deletion.Hide. It drops most of those that the reader does not need.
-func (f *DeleteFilter) Add(d Deletion) {
+func (f *DeleteFilter) Add(d Deletion) { f.AddNumbered(d, 0) }
+
+// AddNumbered is Add for a reader that needs the serial of each delete.
+func (f *DeleteFilter) AddNumbered(d Deletion, serial int64) {
 	for label, value := range erasure.RequiredValues(d.Metric) {
 		if f.Texts.Lacks(value) && !(f.IgnoresOtherLabels && f.Texts.Lacks(label)) {
 			return
 		}
 	}
 	if dropNodes(&d, f.Texts.Lacks) {
-		f.deletes = append(f.deletes, d)
+		f.deletes = append(f.deletes, RevealedDelete{Deletion: d, Serial: serial})
 	}
 }
 
@@ -118,6 +125,8 @@ type RevealedDelete struct {
 	Deletion
 	// Needs are met by the label values of each selected metric of the reader.
 	Needs []erasure.Need
+	// Serial is that of DeleteFilter.AddNumbered.
+	Serial int64
 }
 
 // Reveal returns the deletes in the order of Add.
@@ -129,20 +138,19 @@ func (f *DeleteFilter) Reveal() (revealed []RevealedDelete) {
 	found := words.Find(f.Texts)
 
 	for _, d := range f.deletes {
-		d = d.replaceTexts(f.Texts.Reveal)
-		var needs []erasure.Need
+		d.Deletion = d.replaceTexts(f.Texts.Reveal)
 		for _, c := range parseSelector(window.Metric(d.Metric)).Open().Conditions() {
 			if need, ok := d.MetricWords.NeedOf(c, found); ok && !(f.IgnoresOtherLabels && erasure.HasToken(c.Label())) {
-				needs = append(needs, need)
+				d.Needs = append(d.Needs, need)
 			}
 		}
-		lacksWord := slices.ContainsFunc(needs, func(n erasure.Need) bool { return n.Len() == 0 })
+		lacksWord := slices.ContainsFunc(d.Needs, func(n erasure.Need) bool { return n.Len() == 0 })
 
 		d.Metric, d.MetricWords = d.MetricWords.RevealInSelector(d.Metric, found)
 		d.Nodes, d.NodeWords = d.NodeWords.RevealInNodes(d.Nodes, found)
-		if dropNodes(&d, d.NodeWords.OccurIn) && !lacksWord {
+		if dropNodes(&d.Deletion, d.NodeWords.OccurIn) && !lacksWord {
 			d.NodeWords = nil
-			revealed = append(revealed, RevealedDelete{d, needs})
+			revealed = append(revealed, d)
 		}
 	}
 	return revealed

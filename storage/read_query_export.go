@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"context"
+	"math/bits"
 	"slices"
 	"strings"
 	"time"
@@ -120,8 +121,7 @@ func (m *metric) newRow(node string, b window.Bucket, sketch []byte) Row {
 // sketchExporter holds the state of one call of Sketches.
 type sketchExporter struct {
 	rowMerger
-	send     sendFunc[[]Row]
-	mergedTo window.Width // see DB.MergedSketches
+	send sendFunc[[]Row]
 
 	pendingRows  []Row
 	pendingBytes int // total size of the sketches in pendingRows
@@ -145,12 +145,6 @@ func (e *sketchExporter) run(p *planner) error {
 		return alignmentError(grid, q.Span, span, q.Zone)
 	}
 
-	for i, tier := range p.cluster.Tiers {
-		if e.mergedTo > 0 && e.mergedTo%tier.Width == 0 {
-			grid.minLogicalTier = i
-		}
-	}
-
 	groups, err := p.groupByMetric(sourceRequest{span: span, nodes: p.nodeFilter.listedSet})
 	if err != nil {
 		return err
@@ -168,12 +162,7 @@ func (e *sketchExporter) run(p *planner) error {
 		}
 		batches := e.batchNodes(nodes)
 		err = e.eachLogicalBucket(t, grid, span, func(b window.Bucket, finer []bucketRows) error {
-			for _, c := range grid.coarseSpans {
-				// Coarse values are stored at the start of their wide bucket.
-				if c.Width > b.Width && c.Span.Contains(b.Start) && c.Width.Floor(b.Start) == b.Start {
-					b.Width = c.Width
-				}
-			}
+			b = grid.widenIfCoarse(b)
 			for _, batch := range batches {
 				if err := e.exportBatch(batch, b, finer, buffered); err != nil {
 					return err
@@ -189,6 +178,77 @@ func (e *sketchExporter) run(p *planner) error {
 		}
 	}
 	return e.sendPendingRows()
+}
+
+// widenIfCoarse returns the bucket that a row stands for. Coarse values are stored at the start of their wide bucket.
+func (g *rowGrid) widenIfCoarse(b window.Bucket) window.Bucket {
+	for _, c := range g.coarseSpans {
+		if c.Width > b.Width && c.Span.Contains(b.Start) && c.Width.Floor(b.Start) == b.Start {
+			b.Width = c.Width
+		}
+	}
+	return b
+}
+
+// eachBucketWithValues implements DB.EachBucketWithValues for the visible or the quarantined values.
+func (p *planner) eachBucketWithValues(q BucketsQuery) error {
+	if err := p.checkMetricKnown(); err != nil {
+		return err
+	}
+
+	var wanted, found rows.NodeSet
+	indexByNumber := make(map[uint32]int)
+	for i, id := range q.Nodes {
+		numbers, err := p.lookUpNodes(id)
+		if err != nil {
+			return err
+		}
+		for _, n := range numbers {
+			wanted.Add(n)
+			indexByNumber[n] = i
+		}
+	}
+	if wanted.Count == 0 {
+		return nil
+	}
+
+	grid := p.newRowGrid(nodeRows, nil)
+	span := grid.alignOutward(q.Span)
+	groups, err := p.groupByMetric(sourceRequest{span: span, nodes: &wanted})
+	if err != nil {
+		return err
+	}
+
+	for _, g := range groups {
+		t, err := p.load(g.metrics[0])
+		if err != nil {
+			return err
+		}
+		visit := q.VisitorOf(t.metric.nameWithLabels())
+		if visit == nil {
+			continue
+		}
+
+		err = rowMerger{scanner: p.scanner}.eachLogicalBucket(t, grid, span, func(b window.Bucket, finer []bucketRows) error {
+			found.Reset()
+			for i := range finer {
+				if err := p.addNodesOf(&finer[i], &found); err != nil {
+					return err
+				}
+			}
+
+			for i, word := range wanted.Words() {
+				for word &= found.Word(i); word != 0; word &= word - 1 {
+					visit(indexByNumber[64*i+uint32(bits.TrailingZeros64(word))], grid.widenIfCoarse(b).Span())
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // batchNodes sorts nodes by ID and divides them into batches whose rows fit in memory.

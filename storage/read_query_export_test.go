@@ -3,14 +3,13 @@ package storage
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
 	"github.com/distributed-median-tracker/dmt/window"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // sameSketches compares the rows from Sketches with the rows from Walk that a query selects.
@@ -47,36 +46,16 @@ func sameSketches(t failer, db *DB, q window.Query) {
 		t.Fatal(fmt.Sprintf("Sketches(%+v) at %d, %v:\n got %v\nwant %v at %d", q, at, err, got, want, index))
 	}
 
-	for _, width := range []window.Width{60, 7200, 4 * window.Day} {
-		var merged []Row
-		err := db.MergedSketches(ctx, q, width, func(part []Row) error { merged = append(merged, part...); return nil })
-		if err != nil || len(merged) > len(want) || !maps.Equal(sumByBucket(t, merged, width), sumByBucket(t, want, width)) {
-			t.Fatal(fmt.Sprintf("MergedSketches(%+v, %v) = %v:\n got %v\nwant those of %v", q, width, err, merged, want))
+	// The buckets with values are those of the export, and those of the other side of the quarantine.
+	ids, listed := lists.SortedSet(lists.Map(want, func(r Row) string { return r.Node })), make(map[string]bool)
+	_, err = db.EachBucketWithValues(ctx, BucketsQuery{Name: sel.Name(), Nodes: ids, Span: allTime, VisitorOf: func(m window.Metric) func(int, window.Span) {
+		return func(node int, bucket window.Span) { listed[fmt.Sprint(m, ids[node], bucket)] = true }
+	}})
+	for _, r := range want {
+		if err != nil || !listed[fmt.Sprint(r.Metric, r.Node, r.Bucket.Span())] {
+			t.Fatal(fmt.Sprintf("EachBucketWithValues = %v, %v, want the bucket of %v", listed, err, r))
 		}
 	}
-}
-
-// sumByBucket returns the encoded sum of the rows of each series that begin in each bucket of a width.
-func sumByBucket(t failer, list []Row, width window.Width) map[string]string {
-	sums := make(map[string]*sketch.Sketch)
-	for _, r := range list {
-		values := new(sketch.Sketch)
-		if err := values.UnmarshalBinary(r.Sketch); err != nil {
-			t.Fatal(err)
-		}
-		key := fmt.Sprint(r.Metric, " ", r.Node, " ", width.Floor(r.Bucket.Start))
-		if sums[key] != nil {
-			values.Merge(sums[key])
-		}
-		sums[key] = values
-	}
-
-	encoded := make(map[string]string)
-	for key, sum := range sums {
-		b, _ := sum.AppendBinary(nil)
-		encoded[key] = string(b)
-	}
-	return encoded
 }
 
 // A value whose time is known only to the hour is exported in a bucket of an hour.

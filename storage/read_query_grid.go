@@ -13,8 +13,6 @@ type rowGrid struct {
 	finestTierFinder
 	// For each tier, the file has the rows from droppedUntil to rolledUpUntil.
 	droppedUntil, rolledUpUntil []int64
-	// minLogicalTier makes logicalRuns use that tier in place of the finer ones.
-	minLogicalTier int
 }
 
 // newRowGrid returns the grid of the view's selection. Only fleet rows have low-resolution spans.
@@ -61,9 +59,8 @@ func (g *rowGrid) appendCover(runs []window.Run, span window.Span, tooWide func(
 func (g *rowGrid) logicalRuns(span window.Span) iter.Seq2[window.Run, []window.Run] {
 	return func(yield func(window.Run, []window.Run) bool) {
 		for _, r := range g.tierSpans() {
-			tier := max(r.tier, g.minLogicalTier)
-			run := window.Run{Width: g.tiers[tier].Width, Span: r.span.Intersect(span)}
-			rolledUp := g.rolledUpUntil[:min(tier+1, len(g.rolledUpUntil))]
+			run := window.Run{Width: g.tiers[r.tier].Width, Span: r.span.Intersect(span)}
+			rolledUp := g.rolledUpUntil[:min(r.tier+1, len(g.rolledUpUntil))]
 			if !run.Span.Empty() && !yield(run, g.tiers.CoverKept(run.Span, rolledUp, r.effectiveCutoffs(g.droppedUntil))) {
 				return
 			}

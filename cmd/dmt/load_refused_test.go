@@ -2,20 +2,13 @@ package main
 
 import (
 	"bytes"
-	"encoding/hex"
 	"fmt"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
-	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
-	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // wantExit runs dmt, and checks its exit code and that its output contains each of the texts.
@@ -155,74 +148,4 @@ func TestLoad_AgainJudgesAllInvalidRows(t *testing.T) {
 	g.write(fmt.Sprintf("%s%d,a,1\n", invalid, time.Now().Unix()))
 	wantExit(t, addr, cli.ExitOK, load)
 	wantExit(t, addr, cli.ExitFailure, append(load, "--again"))
-}
-
-// Earlier releases sent the same batches and done markers, but wrote no record.
-func TestLoad_AfterLoadWithoutRecord(t *testing.T) {
-	testenv.Long(t)
-	t.Parallel()
-	addrs := localCluster(t, "--members", "1", "--max-nodes", "1")[0]
-	c, err := client.New([]string{addrs}, client.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close(t.Context())
-
-	// The IDs are those that the earlier releases derive from each file.
-	parseID := func(text string) [16]byte {
-		id, err := hex.DecodeString(text)
-		cli.Must(err)
-		return [16]byte(id)
-	}
-	f := func(metric string, nodes []string, loadID, doneID string, code int, want string) {
-		t.Helper()
-		text := "time,node,value\n"
-		for _, node := range nodes {
-			text += fmt.Sprintf("1795428000,%s,7\n", node)
-		}
-		name := filepath.Join(t.TempDir(), "rows.csv")
-		cli.Must(os.WriteFile(name, []byte(text), 0o600))
-
-		load, err := c.Load(t.Context(), parseID(loadID), client.LoadOptions{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, node := range nodes {
-			cli.Must(load.AddInt(t.Context(), metric, node, time.Unix(1795428000, 0), 7))
-		}
-		cli.Must(load.Finish(t.Context()))
-		if doneID != "" {
-			cli.Must(clienthook.MarkLoad(t.Context(), load, parseID(doneID)))
-		}
-
-		for range 2 {
-			wantExit(t, addrs, code, []string{"load", name, "--metric", metric}, `"values":"0"`, want)
-		}
-	}
-	f("complete", []string{"a", "a"}, "e975a73da7b35ca898f99203a2cb024b", "", cli.ExitOK, "all of it was loaded before")
-	f("partial", []string{"a", "b"}, "eaf44c08b8933c4cbfa0aaa4c3baeba1", "",
-		cli.ExitRefused, `"loaded_before":"0","refused_before":"0","in_doubt":"2"`)
-	f("done", []string{"a", "b"}, "f27fad802a75b3acd995ca2371469d38", "2708956dfdf41f09011b33d162a3494a",
-		cli.ExitRefused, "the file has 2 values, and the cluster has 1")
-
-	// The values of an earlier file hide the shortfall, but the last batch shows the rejection.
-	f("complete", []string{"a", "b"}, "ebf30bce0d54539d910031c9f65f8847", "", cli.ExitRefused, `"in_doubt":"2"`)
-
-	// An export is compared by the metrics in its lines.
-	var values sketch.Sketch
-	values.AddIntN(7, 3)
-	exported := datafile.Row{Unix: 1795428000, Node: "a", Exported: &datafile.Exported{Metric: "exported", Width: 10, Sketch: &values}}
-	line, err := datafile.AppendExported(nil, &exported)
-	cli.Must(err)
-	name := filepath.Join(t.TempDir(), "export.jsonl")
-	cli.Must(os.WriteFile(name, line, 0o600))
-
-	marker, err := c.Load(t.Context(), parseID("f3ac119179b5d81363724f516f5ec9ac"), client.LoadOptions{})
-	cli.Must(err)
-	cli.Must(clienthook.MarkLoad(t.Context(), marker, parseID("ee12747f95379e453d0468944351097f")))
-
-	wantExit(t, addrs, cli.ExitOK, []string{"add", "exported", "7", "--node", "a", "--at", "1795428000"})
-	wantExit(t, addrs, cli.ExitRefused, []string{"load", name}, "the file has 3 values, and the cluster has 1")
-	wantExit(t, addrs, cli.ExitOK, []string{"add", "exported", "7", "7", "--node", "a", "--at", "1795428000"})
-	wantExit(t, addrs, cli.ExitOK, []string{"load", name}, `"loaded_before":"3"`)
 }

@@ -29,4 +29,4 @@ trap 'rm -rf "$bin"' EXIT
 PATH="$bin:$PATH" protoc -I "$api" \
 	--go_out="$out" --go_opt=paths=source_relative \
 	--connect-go_out="$out" --connect-go_opt=paths=source_relative,simple \
-	dmt/v1/tracker.proto dmt/v1/federation.proto
+	dmt/v1/tracker.proto dmt/v1/federation.proto dmt/v1/ledger.proto

@@ -3,14 +3,11 @@ package server
 import (
 	"context"
 	"fmt"
-	"sync"
-	"time"
 
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/idfilter"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
 
@@ -49,53 +46,5 @@ func (s *Server) Settled(ctx context.Context, req *dmtv1.SettledRequest) (*dmtv1
 			res.Producers = append(res.Producers, settled)
 		}
 	}
-
-	// The read above has waited for all acknowledged batches, so the scan sees them too.
-	if filter := req.GetFilter(); filter != nil {
-		res.Matches = s.producerMatcher.match(filter, s.raftNode.Store().ScanProducerIDs)
-	}
 	return res, nil
-}
-
-// A filter is compared with every producer, so scans have a rate limit: a million producers a second, in bursts
-// of five million. Higher limits take processor time from writes. With lower ones, more loads send their IDs in full.
-const (
-	scanCostPerProducer = time.Microsecond
-	maxScanDebt         = 5 * time.Second
-)
-
-// producerMatcher applies the filters of Settled requests, one at a time.
-type producerMatcher struct {
-	mu         sync.Mutex // guards debtEndsAt
-	debtEndsAt time.Time
-}
-
-// match lists the producers that pass a filter. It returns nil at the rate limit.
-func (m *producerMatcher) match(req *dmtv1.ProducerFilter, scan func(func(storage.ProducerID) bool) int) *dmtv1.ProducerMatches {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-
-	debt := max(0, time.Until(m.debtEndsAt))
-	if debt >= maxScanDebt {
-		return nil
-	}
-
-	// The client's link may be narrow, so keep the response in proportion to the request.
-	filter := idfilter.Filter{Bits: req.GetBits(), Hashes: req.GetHashes()}
-	limit := 2*idfilter.FalseMatches + min(len(filter.Bits), maxSettledProducers)
-
-	var found []uint32
-	total := scan(func(id storage.ProducerID) bool {
-		debt += scanCostPerProducer
-		if filter.Passes(id) {
-			found = append(found, idfilter.Fingerprint(id))
-		}
-		return len(found) <= limit
-	})
-	m.debtEndsAt = time.Now().Add(debt)
-
-	if len(found) > limit {
-		return &dmtv1.ProducerMatches{Total: uint64(total)}
-	}
-	return &dmtv1.ProducerMatches{Total: uint64(total), Fingerprints: found, Complete: true}
 }

@@ -92,9 +92,9 @@ func trackerRoutes(handler dmtv1connect.TrackerHandler, options connect.HandlerO
 		// An import has its own pace. It takes no place in the queue of live writes, nor in their latency.
 		atLeader(dmtv1connect.TrackerPlanImportProcedure, route.Write, route.Unary),
 		atLeader(dmtv1connect.TrackerImportProcedure, route.Write, route.Unary),
-		rpc(dmtv1connect.TrackerCompareLoadProcedure, route.Write, route.Unary),
-		// any role may call Settled, because the caller must already know the random producer IDs;
-		// a filter reveals only their fingerprints
+		rpc(dmtv1connect.TrackerReadLoadsProcedure, route.Write, route.Unary),
+		atLeader(dmtv1connect.TrackerWriteLoadsProcedure, route.Write, route.Unary),
+		// any role may call Settled, because the caller must already know the random producer IDs
 		rpc(dmtv1connect.TrackerSettledProcedure, route.AnyRole, route.Unary),
 		{Pattern: dmtv1connect.TrackerStatusProcedure, Permission: route.AnyRole, Handler: tracker, AtLeader: true, Diagnostic: true},
 		rpc(dmtv1connect.TrackerQueryProcedure, route.Read, route.Unary),

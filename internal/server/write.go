@@ -21,6 +21,24 @@ func (s *Server) HandInStreams(ctx context.Context, req *dmtv1.HandInStreamsRequ
 	return s.receiver.IngestSalvagedStreams(ctx, req)
 }
 
+// ReadLoads reads the ledger of loads.
+func (s *Server) ReadLoads(ctx context.Context, req *dmtv1.ReadLoadsRequest) (*dmtv1.ReadLoadsResponse, error) {
+	res, err := s.loads.Read(ctx, req)
+	if err != nil {
+		return nil, s.errMapper.Map(err)
+	}
+	return res, nil
+}
+
+// WriteLoads changes the ledger of loads.
+func (s *Server) WriteLoads(ctx context.Context, req *dmtv1.WriteLoadsRequest) (*dmtv1.WriteLoadsResponse, error) {
+	res, err := s.loads.Write(ctx, req)
+	if err != nil {
+		return nil, s.errMapper.Map(err)
+	}
+	return res, nil
+}
+
 // PlanImport tells how the leader would import a histogram.
 func (s *Server) PlanImport(ctx context.Context, req *dmtv1.PlanImportRequest) (*dmtv1.PlanImportResponse, error) {
 	return s.importer.Plan(ctx, req)

@@ -38,11 +38,16 @@ func (h Hook) Call[Q, R any](ctx context.Context, method func(RPC, context.Conte
 // system call. It is safe for concurrent use, and never waits for the network.
 var CheckClock func(recorder any)
 
-// MarkLoad stores flags in the cluster, for example to record that load, a *client.Load, is complete. Each flag is a
-// producer ID, which the cluster remembers for a week and Client.Settled lists. No values are ingested.
-//
-// It first waits for the batches in flight. None of the IDs may belong to a load with values.
-var MarkLoad func(ctx context.Context, load any, ids ...[16]byte) error
+// LoadChunkValues is the number of values that a client.Load reads before it sends them. The batches depend on it, and the
+// cluster identifies a batch only by its sequence number. So a load must be resumed with the number that it began with.
+const LoadChunkValues = 20_000
+
+// PinLoad gives load, a new *client.Load, the settings of its first run. The cluster rejects a batch if it does not know
+// the producer although clockMs is over a week ago.
+var PinLoad func(load any, clockMs int64, chunkValues int)
+
+// AwaitLoad collects the results of the batches that load, an abandoned *client.Load, has in flight.
+var AwaitLoad func(load any)
 
 // Client is a client.Client as this module sees it. All requests have the retries and errors of the exported methods.
 type Client interface {
@@ -80,11 +85,6 @@ type Client interface {
 	// Settled returns the sequence numbers that the cluster has processed, for up to 4096 producers. The result
 	// reflects all batches acknowledged before the call, and each of its producer IDs has 16 bytes.
 	Settled(ctx context.Context, producers [][16]byte) (*dmtv1.SettledResponse, error)
-
-	// FilterProducers shortens a list of producers for Settled, at a fraction of its bytes. The result has every ID
-	// that Settled would have listed before the call, and usually no others. It is the whole list if that is short,
-	// or if the member is too busy.
-	FilterProducers(ctx context.Context, producers [][16]byte) ([][16]byte, error)
 
 	// HandIn resubmits a batch that "dmt salvage" has found in the log of a stopped member.
 	HandIn(context.Context, *dmtv1.Batch) (*dmtv1.BatchResult, error)

@@ -83,7 +83,7 @@ type IdleStream struct {
 // the given lock, which guards the table.
 func (x *Table) EndedStreams(lock sync.Locker, atMs int64, limit int) []IdleStream {
 	slot := oldestActiveStreamMinute(atMs)
-	return x.oldestStreams(lock, limit, func(m *header) bool {
+	return x.oldestMarks(lock, limit, IsStreamKey, func(m *header) bool {
 		// In a backlog or after an outage, a stream is idle before the leader has settled its held values.
 		return m.holding != metricstream.HoldsForSilence && (m.lastPointMinute() < slot || m.streamEnded && m.lastPointMs < atMs)
 	})
@@ -91,16 +91,16 @@ func (x *Table) EndedStreams(lock sync.Locker, atMs int64, limit int) []IdleStre
 
 // ExpiredStreams is like EndedStreams, for the streams that have expired at a time of the expiry clock.
 func (x *Table) ExpiredStreams(lock sync.Locker, expiryMs int64, limit int) []IdleStream {
-	return x.oldestStreams(lock, limit, func(m *header) bool { return m.isExpired(expiryMs) })
+	return x.oldestMarks(lock, limit, IsStreamKey, func(m *header) bool { return m.isExpired(expiryMs) })
 }
 
 // chunksPerLock is how many chunks of marks a search examines before it releases the lock. A larger
 // value delays writers for longer. With a smaller one, the search waits for more of them.
 const chunksPerLock = 8
 
-// oldestStreams returns up to limit streams that satisfy match, oldest first. A mark keeps its position
-// while the lock is released, so every stream that does not change is examined once.
-func (x *Table) oldestStreams(lock sync.Locker, limit int, match func(*header) bool) []IdleStream {
+// oldestMarks returns up to limit marks of a kind that satisfy match, oldest first. A mark keeps its position
+// while the lock is released, so every mark that does not change is examined once.
+func (x *Table) oldestMarks(lock sync.Locker, limit int, isOfKind func(Key) bool, match func(*header) bool) []IdleStream {
 	var oldest, found []IdleStream
 	lock.Lock()
 	all := x.headerChunks
@@ -109,7 +109,7 @@ func (x *Table) oldestStreams(lock sync.Locker, limit int, match func(*header) b
 		found = found[:0]
 		lock.Lock()
 		for m := range headersIn(chunks) {
-			if match(m) && IsStreamKey(m.key) {
+			if match(m) && isOfKind(m.key) {
 				found = append(found, IdleStream{m.key, m.hash, m.senderHash, m.lastPointMs})
 			}
 		}

@@ -1,14 +1,15 @@
 // Package marks keeps the replicated key-value records that are updated by compare-and-swap.
 //
 // A mark is the checkpoint of a metric stream, the record of a sender or of a metric's bucket layouts,
-// or the watermark of evicted streams. The values are in Changes until they are flushed, and then in
-// the file. A Table holds a hash and the header of each mark, and indexes derived from the headers.
+// a record of the ledger of loads, or the watermark of evicted streams. The values are in Changes until they are
+// flushed, and then in the file. A Table holds a hash and the header of each mark, and indexes derived from the headers.
 //
 // Times are in Unix milliseconds. The types are not safe for concurrent use. See "Marks" in the
 // DESIGN.md of package storage.
 package marks
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"hash/crc32"
@@ -48,7 +49,8 @@ type header struct {
 	lastChangeClockMs int64 // log clock of the last change
 
 	// These fields come from the checkpoint's header. For a checkpoint without a header,
-	// lastPointMs equals lastChangeClockMs and the other fields are zero.
+	// lastPointMs equals lastChangeClockMs and the other fields are zero. A record of the ledger has its time of
+	// expiry in lastPointMs.
 	lastPointMs            int64
 	senderHash, familyHash uint64
 	nameAndStartHash       uint32
@@ -100,6 +102,7 @@ type Table struct {
 	freeMarkNumbers  []uint32 // numbers of removed marks
 
 	streamCount int // number of marks that are checkpoints
+	ledgerCount int // number of marks that are records of the ledger
 	// number of streams that have not ended, by the minute of their last point
 	activeStreamCountByMinute map[int64]int
 	streamCountBySender       map[uint64]int // keyed by the sender's hash
@@ -167,7 +170,7 @@ func (x *Table) allocateMarkNumber(key Key) uint32 {
 
 // IsStreamKey reports whether key can identify a checkpoint. All other keys are reserved.
 func IsStreamKey(key Key) bool {
-	return key != evictionWatermarkKey && !metricstream.IsSenderKey(key) && !layout.IsKey(key)
+	return key != evictionWatermarkKey && !metricstream.IsSenderKey(key) && !layout.IsKey(key) && !IsLedgerKey(key)
 }
 
 // Find returns the Hash of a mark, and the Version that ReadValues needs. Both are zero if the mark does
@@ -259,6 +262,9 @@ func (x *Table) set(key Key, value []byte, changedMs int64, edges edgesID) (prev
 	if IsStreamKey(key) {
 		x.reindexCheckpoint(number, &m)
 	}
+	if IsLedgerKey(key) {
+		x.ledgerCount += cmp.Compare(min(m.hash, 1), min(x.headerAt(number).hash, 1))
+	}
 	previous, m.edges = x.headerAt(number).edges, edges
 	*x.headerAt(number) = m
 	return previous
@@ -275,6 +281,9 @@ func newHeader(key Key, value []byte, changedMs int64) header {
 		if m.senderHash == 0 {
 			m.lastPointMs = changedMs
 		}
+	}
+	if IsLedgerKey(key) {
+		m.lastPointMs = ledgerExpiryMs(value, changedMs)
 	}
 	return m
 }

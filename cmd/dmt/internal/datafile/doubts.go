@@ -25,7 +25,7 @@ func (o *Options) extractConfirmations() {
 
 // ignoresDoubts reports whether an earlier load has already decided how to read these rows.
 func (f *fileFormat) ignoresDoubts() bool {
-	return f.formatOfOriginalFile != nil || f.options.isOtherReading
+	return f.formatOfOriginalFile != nil
 }
 
 // doubtf records a doubt. Its text must name the flag that resolves it.

@@ -43,7 +43,6 @@ type fileFormat struct {
 	dataLinesAboveHeader []int           // numbers of the lines before firstDataLine that look like data
 	isNestedKey          map[string]bool // for each JSON key, whether it occurs only inside a nested object
 	hasSketches          bool            // the file was written by "dmt export"
-	mayHaveNumericHeader bool            // a row with numbers could be taken for the header; see OtherReadings
 
 	// completedPart is 1 plus the position in extraTimeColumns of a time of day that needs completeTime, or else 0.
 	completedPart int

@@ -95,7 +95,6 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 		return d.findLayoutWithoutData(f, rows)
 	}
 
-	f.mayHaveNumericHeader = d.mayHaveNumericHeader(rows, first)
 	if d.Header == WithoutHeader {
 		// Invalid rows at the top of the table are rejected, not skipped as titles.
 		for isBelowTableRow(rows, first) {
@@ -110,7 +109,7 @@ func (d *formatDetector) findLayout(f *fileFormat, rows []sampleRow) (above, dat
 // data. It tries the evidence for a header from the strongest to the weakest.
 func (d *formatDetector) findLayoutAroundData(f *fileFormat, rows []sampleRow, first int) (above, data []sampleRow, err error) {
 	fields := len(rows[first].cells)
-	numeric, role := d.findNumericHeader(rows, first, len(rows))
+	numeric, role := d.findNumericHeader(rows, first)
 
 	// A row with well-known names, or with the columns of the flags. A position in --value-column
 	// also fits a title or a comment.

@@ -38,9 +38,8 @@ var (
 )
 
 // findNumericHeader returns the index of the only row that can be a header with numbers as names,
-// and the role of that row. first is the index of the first row that looks like data. At most
-// maxBelow rows are compared with it.
-func (d *formatDetector) findNumericHeader(rows []sampleRow, first, maxBelow int) (int, rowRole) {
+// and the role of that row. first is the index of the first row that looks like data.
+func (d *formatDetector) findNumericHeader(rows []sampleRow, first int) (int, rowRole) {
 	fields := len(rows[first].cells)
 
 	// A header has no time, so in a file with times it lies above the data, or above a row of units.
@@ -55,11 +54,8 @@ func (d *formatDetector) findNumericHeader(rows []sampleRow, first, maxBelow int
 		return -1, roleData
 	}
 
-	switch d.Header {
-	case WithHeader:
+	if d.Header == WithHeader {
 		return at, roleHeader
-	case detectTextHeader:
-		return -1, roleData
 	}
 
 	var below []sampleRow
@@ -67,9 +63,6 @@ func (d *formatDetector) findNumericHeader(rows []sampleRow, first, maxBelow int
 		isRepeat := r.text == rows[at].text && slices.ContainsFunc(r.cells, func(cell string) bool { return !isNumericCell(cell) })
 		if trimToFieldCount(&r.cells, fields) && !isCommentRow(r) && !isRowOfUnits(r.cells) && !isRepeat {
 			below = append(below, r)
-		}
-		if len(below) == maxBelow {
-			break
 		}
 	}
 	if len(below) == 0 {

@@ -172,28 +172,3 @@ func TestOpen_FlagFindsItsColumn(t *testing.T) {
 	long := `{"time":1795428000,"host":"a","value":1,"note":"` + strings.Repeat("x", 100_000) + "\"}\n"
 	wantError(t, strings.Repeat(long, 12)+`{"count":2}`, withCounts, "first mebibyte")
 }
-
-func TestOtherReadings_OnlyOfARowThatMayBeAHeader(t *testing.T) {
-	f := func(text string, o Options, want int) {
-		t.Helper()
-		file, err := Open("-", strings.NewReader(text), untimed(o))
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer func() { _ = file.Close() }()
-
-		if others, err := file.OtherReadings(); err != nil || len(others) != want {
-			t.Errorf("OtherReadings of %q = %d readings, %v; want %d", text, len(others), err, want)
-		}
-	}
-	second := Options{ValueColumn: "2"}
-	f("run,16\n1,20\n", second, 1)
-	f("Results,\nrun,16\n1,20\n", second, 1)
-	f("run,16\n,ms\n1,20\nrun,21\n", second, 1)
-	f("\t0\t1\t2\n0\t5\t6\t7\n1\t8\t9\t4\n", second, 1)
-
-	f("7\n5\n9\n", Options{}, 0)
-	f("DE,7\nFR,5\n", second, 0)
-	f("run,ms\nwarm,5\n1,6\n", second, 0)
-	f(`{"16":5}`, Options{ValueColumn: "16"}, 0)
-}

@@ -97,6 +97,9 @@ func (r *Reader) Close() error { return r.decodedText.Close() }
 // be incomplete, because another program may still have been writing it.
 func (r *Reader) Unterminated() bool { return r.splitter.rowLacksLineEnding }
 
+// Text returns the whole text of the row that Read last returned, without its line ending.
+func (r *Reader) Text() string { return r.splitter.text }
+
 // Read returns the next row, or io.EOF after the last one. For an invalid row the error is a
 // *RejectedRow, and reading can continue. For a row with two interpretations it is an
 // *AmbiguousError, which also replaces io.EOF if the rows have raised a doubt. Without

@@ -98,11 +98,6 @@ func (w *RejectedWriter) write(text string) { _, _ = w.out.WriteString(w.escaper
 // Flush writes the buffered rows, and returns the first error of any write.
 func (w *RejectedWriter) Flush() error { return w.out.Flush() }
 
-// HasRejectedRows reports whether the file holds rows that an earlier load rejected.
-func (f *File) HasRejectedRows() bool {
-	return f.format.formatOfOriginalFile != nil || f.format.hasSketches && slices.Contains(f.format.columnNames, "retry")
-}
-
 // RecordedSource returns the source with which a file of rejected rows was written, or "".
 func (f *File) RecordedSource() string {
 	if f.format.formatOfOriginalFile == nil {

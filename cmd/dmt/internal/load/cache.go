@@ -1,63 +1,71 @@
 package load
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A load reads the rows of a file up to five times, and parsing is most of each pass. So the first pass keeps the valid
-// rows in a temporary file. It is only a cache: without room for it, each pass parses the file again.
+// A load reads the rows of a file several times. It parses them only once, because that is slow and the file may change.
 
-// cacheChunkBytes is the size at which a chunk ends. A larger one takes more memory, and a smaller one repeats its
-// names more often.
-const cacheChunkBytes = 256 << 10
+const (
+	// cacheChunkBytes is the size at which a chunk ends. A pass over the end of a file reads a whole one.
+	cacheChunkBytes = 256 << 10
+
+	// cacheMemoryBytes is the size above which the chunks go to a temporary file. Without room there, they stay in memory.
+	cacheMemoryBytes = 8 << 20
+)
 
 // rowCache holds the rows of all files of a command, in chunks that can be decoded on their own.
 type rowCache struct {
-	file      *fileops.TempFile // nil before the first chunk
-	sizeBytes int64
+	file      *fileops.TempFile // nil before the first use
+	fileBytes int64
 	isFull    bool // a write has failed
+
+	memoryBytes int
 }
 
 type cachedChunk struct {
+	rowsBefore, rowCount int
+
+	data      []byte // nil if the chunk is in the file
 	offset    int64
 	sizeBytes int
-	rowCount  int
 }
 
-// append stores a chunk, and reports whether there was room for it.
-func (c *rowCache) append(data []byte) (offset int64, ok bool) {
-	var err error
-	if c.file == nil && !c.isFull {
-		c.file, err = fileops.CreateTempFile("dmt-rows-*")
-	}
-	if err == nil && !c.isFull {
-		_, err = c.file.WriteAt(data, c.sizeBytes)
-	}
-	if err != nil {
-		c.isFull = true
-		c.close() // other programs may need the room
+// store copies the data of a chunk.
+func (c *rowCache) store(chunk *cachedChunk, data []byte) {
+	if c.memoryBytes >= cacheMemoryBytes && !c.isFull {
+		var err error
+		if c.file == nil {
+			c.file, err = fileops.CreateTempFile("dmt-rows-*")
+		}
+		if err == nil {
+			_, err = c.file.WriteAt(data, c.fileBytes)
+		}
+
+		c.isFull = err != nil
+		if !c.isFull {
+			chunk.offset, chunk.sizeBytes = c.fileBytes, len(data)
+			c.fileBytes += int64(len(data))
+			return
+		}
 	}
 
-	offset = c.sizeBytes
-	c.sizeBytes += int64(len(data))
-	return offset, !c.isFull
+	chunk.data = slices.Clone(data)
+	c.memoryBytes += len(data)
 }
 
 func (c *rowCache) close() {
 	if c.file != nil {
 		_ = c.file.Close() // its content is no longer needed
-		c.file = nil
 	}
 }
 
@@ -65,173 +73,139 @@ func (c *rowCache) close() {
 const (
 	rowIsFloat = 1 << iota
 	rowHasCount
-	rowHasMetric
+	rowIsSketch
 )
 
-// cacheWriter encodes the rows of one file. A row is
+// cachedRows holds the rows of one file. A row is
 //
-//	flags . zigzag line . zigzag time        both as differences from the previous row of the chunk
-//	zigzag value, or the 8 bytes of a float . [uvarint count] . node . [metric]
-//
-// A name is its uvarint position among the names of the chunk. The text follows its first use.
-type cacheWriter struct {
+//	flags . zigzag line . zigzag time          both as differences from the previous row of the chunk
+//	uvarint node . uvarint metric . u64 line hash . [uvarint count]
+//	zigzag value, or the 8 bytes of a float, or uvarint width . uvarint length . sketch
+type cachedRows struct {
 	cache  *rowCache
 	chunks []cachedChunk
 
-	data           []byte
-	rowCount       int
-	line           int
-	unix           int64
-	positionByName map[string]int
+	// These belong to the chunk that is being written.
+	open     cachedChunk
+	data     []byte
+	previous row
 }
 
-func (w *cacheWriter) add(r *datafile.Row) {
-	if w.cache.isFull {
-		return
-	}
-
+func (c *cachedRows) add(r *row) {
 	var flags byte
-	n, isWhole := r.Value.Int64()
-	if !isWhole {
-		flags |= rowIsFloat
+	n, isWhole := r.value.Int64()
+	switch {
+	case r.sketch != nil:
+		flags = rowIsSketch
+	case !isWhole:
+		flags = rowIsFloat
 	}
-	if r.Count > 0 {
+	if r.count != 1 {
 		flags |= rowHasCount
 	}
-	if r.Metric != "" {
-		flags |= rowHasMetric
-	}
-	w.data = append(w.data, flags)
 
-	w.data = binary.AppendVarint(w.data, int64(r.Line-w.line))
-	w.data = binary.AppendVarint(w.data, r.Unix-w.unix)
-	w.line, w.unix = r.Line, r.Unix
+	b := append(c.data, flags)
+	b = binary.AppendVarint(b, int64(r.line-c.previous.line))
+	b = binary.AppendVarint(b, r.unix-c.previous.unix)
+	c.previous.line, c.previous.unix = r.line, r.unix
 
-	if isWhole {
-		w.data = binary.AppendVarint(w.data, n)
-	} else {
-		w.data = binary.BigEndian.AppendUint64(w.data, math.Float64bits(r.Value.Float64()))
-	}
-	if r.Count > 0 {
-		w.data = binary.AppendUvarint(w.data, r.Count)
+	b = binary.AppendUvarint(b, uint64(r.node))
+	b = binary.AppendUvarint(b, uint64(r.metric))
+	b = binary.BigEndian.AppendUint64(b, r.lineHash)
+	if r.count != 1 {
+		b = binary.AppendUvarint(b, r.count)
 	}
 
-	w.appendName(r.Node)
-	if r.Metric != "" {
-		w.appendName(r.Metric)
+	switch {
+	case r.sketch != nil:
+		c.data = binread.AppendBytes(binary.AppendUvarint(b, uint64(r.width)), r.sketch)
+	case isWhole:
+		c.data = binary.AppendVarint(b, n)
+	default:
+		c.data = binary.BigEndian.AppendUint64(b, math.Float64bits(r.value.Float64()))
 	}
 
-	w.rowCount++
-	if len(w.data) >= cacheChunkBytes {
-		w.endChunk()
+	c.open.rowCount++
+	if len(c.data) >= cacheChunkBytes {
+		c.endChunk()
 	}
 }
 
-func (w *cacheWriter) appendName(name string) {
-	if position, ok := w.positionByName[name]; ok {
-		w.data = binary.AppendUvarint(w.data, uint64(position))
-		return
-	}
+func (c *cachedRows) endChunk() {
+	c.cache.store(&c.open, c.data)
+	c.chunks = append(c.chunks, c.open)
 
-	if w.positionByName == nil {
-		w.positionByName = make(map[string]int)
-	}
-	position := len(w.positionByName)
-	w.positionByName[name] = position
-	w.data = binread.AppendBytes(binary.AppendUvarint(w.data, uint64(position)), name)
+	c.open = cachedChunk{rowsBefore: c.open.rowsBefore + c.open.rowCount}
+	c.data = c.data[:0]
+	c.previous = row{}
 }
 
-func (w *cacheWriter) endChunk() {
-	if offset, ok := w.cache.append(w.data); ok {
-		w.chunks = append(w.chunks, cachedChunk{offset: offset, sizeBytes: len(w.data), rowCount: w.rowCount})
-	}
-
-	clear(w.positionByName)
-	*w = cacheWriter{cache: w.cache, chunks: w.chunks, data: w.data[:0], positionByName: w.positionByName}
+// finish must follow the last add.
+func (c *cachedRows) finish() {
+	c.endChunk()
+	c.data = nil
 }
 
-// finish returns the chunks of the file. They are valid unless the cache is full.
-func (w *cacheWriter) finish() []cachedChunk {
-	if w.rowCount > 0 {
-		w.endChunk()
-	}
-	return w.chunks
-}
+// each visits the rows with a number above start and up to end, until visit fails. It reuses the row.
+func (c *cachedRows) each(ctx context.Context, start, end int, visit func(*row) error) error {
+	var buffer []byte
+	for _, chunk := range c.chunks {
+		if chunk.rowsBefore >= end || chunk.rowsBefore+chunk.rowCount <= start {
+			continue
+		}
+		if err := ctx.Err(); err != nil {
+			return err
+		}
 
-// cacheReader returns the cached rows of a file.
-type cacheReader struct {
-	cache  *rowCache
-	chunks []cachedChunk // the unread ones
+		if chunk.data == nil {
+			buffer = slices.Grow(buffer[:0], chunk.sizeBytes)[:chunk.sizeBytes]
+			if _, err := c.cache.file.ReadAt(buffer, chunk.offset); err != nil {
+				return fmt.Errorf("read the temporary copy of the rows: %w", err)
+			}
+			chunk.data = buffer
+		}
 
-	// The bar shows bytes of the file, which are spread evenly over its rows.
-	bar         *cli.Bar
-	bytesPerRow float64
-
-	buffer []byte
-	chunk  binread.Reader
-	names  []string
-	line   int
-	unix   int64
-}
-
-func (c *cacheReader) Read() (r datafile.Row, _ error) {
-	if len(c.chunk.Rest) == 0 {
-		if err := c.readChunk(); err != nil {
-			return r, err
+		in, r := binread.Reader{Rest: chunk.data}, row{number: chunk.rowsBefore}
+		for r.number < min(end, chunk.rowsBefore+chunk.rowCount) {
+			err := r.decodeNext(&in)
+			if err == nil && r.number > start {
+				err = visit(&r)
+			}
+			if err != nil {
+				return err
+			}
 		}
 	}
-
-	flags := c.chunk.Byte("flags")
-	c.line += int(c.chunk.Varint("line"))
-	c.unix += c.chunk.Varint("time")
-	r.Line, r.Unix = c.line, c.unix
-
-	var err error
-	if flags&rowIsFloat != 0 {
-		r.Value, err = sketch.Float(math.Float64frombits(c.chunk.Uint64("value")))
-	} else {
-		r.Value = sketch.Int(c.chunk.Varint("value"))
-	}
-	if flags&rowHasCount != 0 {
-		r.Count = c.chunk.Uvarint("count")
-	}
-
-	r.Node = c.readName()
-	if flags&rowHasMetric != 0 {
-		r.Metric = c.readName()
-	}
-
-	if err != nil || c.chunk.Err != nil {
-		return r, fmt.Errorf("decode the temporary copy of the rows: %w", errors.Join(err, c.chunk.Err))
-	}
-	return r, nil
-}
-
-func (c *cacheReader) readName() string {
-	position := int(c.chunk.Number("name", uint64(len(c.names))))
-	if position == len(c.names) {
-		c.names = append(c.names, string(c.chunk.Bytes("name", len(c.chunk.Rest))))
-	}
-	return c.names[position]
-}
-
-func (c *cacheReader) readChunk() error {
-	if len(c.chunks) == 0 {
-		return io.EOF
-	}
-	next := c.chunks[0]
-	c.chunks = c.chunks[1:]
-
-	c.buffer = slices.Grow(c.buffer[:0], next.sizeBytes)[:next.sizeBytes]
-	if _, err := c.cache.file.ReadAt(c.buffer, next.offset); err != nil {
-		return fmt.Errorf("read the temporary copy of the rows: %w", err)
-	}
-	c.chunk = binread.Reader{Rest: c.buffer}
-	c.names = c.names[:0]
-	c.line, c.unix = 0, 0
-
-	c.bar.Add(int(float64(next.rowCount) * c.bytesPerRow))
 	return nil
 }
 
-func (c *cacheReader) Close() error { return nil }
+// decodeNext replaces a row by the one that follows it.
+func (r *row) decodeNext(in *binread.Reader) (err error) {
+	flags := in.Byte("flags")
+	r.number++
+	r.line += int(in.Varint("line"))
+	r.unix += in.Varint("time")
+
+	r.node = int(in.Uvarint("node"))
+	r.metric = int(in.Uvarint("metric"))
+	r.lineHash = in.Uint64("hash")
+	r.count = 1
+	if flags&rowHasCount != 0 {
+		r.count = in.Uvarint("count")
+	}
+
+	switch {
+	case flags&rowIsSketch != 0:
+		r.width = int64(in.Uvarint("width"))
+		r.sketch = in.Bytes("sketch", len(in.Rest))
+	case flags&rowIsFloat != 0:
+		r.value, err = sketch.Float(math.Float64frombits(in.Uint64("value")))
+	default:
+		r.value = sketch.Int(in.Varint("value"))
+	}
+
+	if err != nil || in.Err != nil {
+		return fmt.Errorf("decode the temporary copy of the rows: %w", errors.Join(err, in.Err))
+	}
+	return nil
+}

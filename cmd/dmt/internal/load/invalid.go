@@ -1,22 +1,24 @@
 package load
 
 import (
+	"bytes"
 	"context"
 	"slices"
+
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// With --judge-new-rows, an invalid row is old if an earlier load has sent a valid row that follows it. The
-// invalid rows at the end of a file have no such row, so a load writes a marker for the last of them.
-
-// invalidID derives that marker. If it changes, such rows are reported once more.
-const invalidID = "invalid "
+// With --judge-new-rows, an invalid row is old if an earlier load has sent a valid row that follows it. The invalid rows
+// at the end of a file have no such row. So a load records the marker of the last of them, under that of the first.
 
 // invalidRow is a row that a load has skipped.
 type invalidRow struct {
 	validRowsBefore int
 	// marker depends on all valid rows before this one, and on the text of the invalid rows since the last of
 	// them. The rows of another file therefore do not pass as old.
-	marker [16]byte
+	marker contentID
 }
 
 // invalidRowList holds the invalid rows of a file in order.
@@ -28,7 +30,7 @@ func (l *invalidRowList) add(text string, validRowsBefore int, content *contentH
 	if n := len(*l); n > 0 && (*l)[n-1].validRowsBefore == validRowsBefore {
 		previous = (*l)[n-1].marker
 	}
-	*l = append(*l, invalidRow{validRowsBefore, deriveProducerID(invalidID+text, previous)})
+	*l = append(*l, invalidRow{validRowsBefore, deriveID("invalid "+text, previous)})
 }
 
 // countBefore returns the number of invalid rows that have fewer valid rows before them than n.
@@ -37,32 +39,59 @@ func (l invalidRowList) countBefore(n int) int {
 	return count
 }
 
-// countOldInvalidRows returns the number of invalid rows that earlier loads have seen. Those loads have sent
-// the first oldRowCount valid rows.
-func (l *loader) countOldInvalidRows(ctx context.Context, rows invalidRowList, oldRowCount int) (int, error) {
-	old := rows.countBefore(oldRowCount)
+// after returns the invalid rows between n valid ones and the next.
+func (l invalidRowList) after(n int) invalidRowList { return l[l.countBefore(n):l.countBefore(n+1)] }
 
-	var markers [][16]byte
-	for _, r := range rows[old:rows.countBefore(oldRowCount+1)] {
-		markers = append(markers, r.marker)
+// judgeInvalidRows counts the invalid rows that earlier loads have seen, which have dealt with known valid rows. It records
+// that this load has seen the others.
+func (l *loader) judgeInvalidRows(ctx context.Context, f *loadFile, known int) error {
+	name := window.Metric(f.metric).Name()
+	if len(f.nodes) > 0 {
+		name = f.nodes[0].name
 	}
-	known, err := l.fetchKnownProducerIDs(ctx, markers)
-	if err != nil {
-		return 0, err
-	}
-
-	for i, marker := range slices.Backward(markers) {
-		if known[marker] {
-			return old + i + 1, nil
-		}
-	}
-	return old, nil
-}
-
-// markTrailingInvalidRows records that this load has seen the invalid rows at the end of a file.
-func (l *loader) markTrailingInvalidRows(ctx context.Context, f *loadFile) error {
-	if f.invalidRows.countBefore(f.rowCount) == len(f.invalidRows) {
+	if len(f.invalidRows) == 0 || name == "" {
 		return nil
 	}
-	return l.writeMarker(ctx, f.invalidRows[len(f.invalidRows)-1].marker)
+
+	readRecord := func(rows invalidRowList) (*dmtv1.LoadRecord, error) {
+		res, err := l.read(ctx, &dmtv1.ReadLoadsRequest{Name: name, RecordIds: []uint64{shortID(rows[0].marker)}})
+		if err != nil {
+			return nil, err
+		}
+		return res.GetRecords()[0], nil
+	}
+
+	l.oldInvalidRows += uint64(f.invalidRows.countBefore(known))
+	if next := f.invalidRows.after(known); len(next) > 0 {
+		record, err := readRecord(next)
+		if err != nil {
+			return err
+		}
+
+		var seen map[contentID]bool
+		if f.wasAdopted {
+			if seen, err = l.fetchMarkers(ctx, lists.Map(next, func(r invalidRow) contentID { return r.marker })); err != nil {
+				return err
+			}
+		}
+		for i, r := range slices.Backward(next) {
+			if seen[r.marker] || bytes.Equal(record.GetValue(), r.marker[:]) {
+				l.oldInvalidRows += uint64(i + 1)
+				break
+			}
+		}
+	}
+
+	trailing := f.invalidRows.after(f.rowCount)
+	if len(trailing) == 0 {
+		return nil
+	}
+	return untilUnchanged(func(bool) error {
+		record, err := readRecord(trailing)
+		if err == nil {
+			record.Value, record.IsBrief = trailing[len(trailing)-1].marker[:], true
+			_, err = l.write(ctx, &dmtv1.WriteLoadsRequest{Name: name, Records: []*dmtv1.LoadRecord{record}})
+		}
+		return err
+	})
 }

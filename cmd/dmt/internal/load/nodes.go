@@ -13,13 +13,12 @@ import (
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// knownNodes holds the nodes that each metric had before the load. The first pass over the files
-// fills it, so that all passes choose the same nodes.
+// knownNodes holds the nodes that each metric had before the load.
 type knownNodes map[string]map[string]bool
 
-// fetchKnownNodes lists the nodes of the row's metric, if chooseNode needs them.
-func (l *loader) fetchKnownNodes(ctx context.Context, r datafile.Row) error {
-	if r.NodeWithUnit == "" || l.client == nil || l.knownNodes[r.Metric] != nil {
+// fetchKnownNodes lists the nodes of the row's metric, unless they are known.
+func (l *loader) fetchKnownNodes(ctx context.Context, r *datafile.Row) error {
+	if l.client == nil || l.knownNodes[r.Metric] != nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
@@ -46,8 +45,8 @@ func (l *loader) fetchKnownNodes(ctx context.Context, r datafile.Row) error {
 
 // chooseNode returns the node of a row. A column such as "web-1 (ms)" continues the node of that
 // name, which 0.2.0 created, unless the metric also has web-1.
-func (k knownNodes) chooseNode(r datafile.Row) string {
-	if r.NodeWithUnit != "" && k[r.Metric][r.NodeWithUnit] && !k[r.Metric][r.Node] {
+func (k knownNodes) chooseNode(r *datafile.Row) string {
+	if k[r.Metric][r.NodeWithUnit] && !k[r.Metric][r.Node] {
 		return r.NodeWithUnit
 	}
 	return r.Node

@@ -2,7 +2,7 @@ package load
 
 import (
 	"bufio"
-	"cmp"
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -11,6 +11,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
@@ -24,16 +25,14 @@ import (
 // in a file of refused values, in the format of "dmt export". Loading that file completes the load
 // without repeating any other row.
 
-// refusedRows collects the rows of a file that the cluster rejected in this run.
+// refusedRows collects the rows of a claim that the cluster has rejected in this run.
 type refusedRows struct {
 	reasons map[string]bool
-	// isRetryable[i] is true if the cluster rejected row i+1 and may accept it later. It is nil if
-	// there is no such row.
-	isRetryable []bool
+	// retryable has the positions among the claim's rows of those that the cluster may accept later.
+	retryable []uint64
 }
 
-// add records rejected rows. Their positions count from the row after the first skipped ones.
-func (r *refusedRows) add(f *loadFile, reason string, skipped int, positions []uint64) {
+func (r *refusedRows) add(reason string, positions []uint64) {
 	if len(positions) == 0 {
 		return
 	}
@@ -44,38 +43,44 @@ func (r *refusedRows) add(f *loadFile, reason string, skipped int, positions []u
 	r.reasons[reason] = true
 
 	// The retention cutoff never moves back.
-	if reason == api.ReasonTooOld {
-		return
+	if reason != api.ReasonTooOld {
+		r.retryable = append(r.retryable, positions...)
 	}
-	if r.isRetryable == nil {
-		r.isRetryable = make([]bool, f.rowCount)
+}
+
+// serialOfRetryID returns the serial of the load that has saved a refused value, and false for any other row. The ID is a
+// random text, a point and the serial. That of 0.11.0 has only the text.
+func serialOfRetryID(id string) (serial int64, isRefused bool) {
+	if id == "" {
+		return 0, false
 	}
-	for _, p := range positions {
-		r.isRetryable[skipped+int(p)] = true
-	}
+	_, digits, _ := strings.Cut(id, ".")
+	serial, _ = strconv.ParseInt(digits, 10, 64) // 0 without digits
+	return serial, true
 }
 
 // reportRefusedRows saves the values that can be loaded later, and prints the next step for each
 // reason. It also does so after an interrupt, because no later run can identify these rows.
-func (l *loader) reportRefusedRows(f *loadFile, base window.Width, say func(string, ...any)) {
-	for _, reason := range slices.Sorted(maps.Keys(f.refused.reasons)) {
-		say("%s: %s: %s", f.name, reason, explainRejection(reason))
+func (c *claimSender) reportRefusedRows(ctx context.Context) {
+	f := c.file
+	for _, reason := range slices.Sorted(maps.Keys(c.refused.reasons)) {
+		c.printNote("%s: %s: %s", f.name, reason, explainRejection(reason))
 	}
-	if f.refused.isRetryable == nil {
+	if len(c.refused.retryable) == 0 {
 		return
 	}
 
-	name, err := l.saveRefusedValues(f, base)
+	name, err := c.saveRefusedValues(context.WithoutCancel(ctx))
 	if err != nil {
-		say("%s: could not save the rejected values: %v", f.name, err)
+		c.printNote("%s: could not save the rejected values: %v", f.name, err)
 		return
 	}
 
 	if strings.HasPrefix(name, "-") {
 		name = "./" + name
 	}
-	say("%s: the rejected values that can be loaded later are in a new file. Once the cause is gone, run dmt load %s against "+
-		"the same cluster. Repeating this command does not send them, and --again counts the other rows twice.", f.name, shell.Quote(name))
+	c.printNote("%s: the rejected values that can be loaded later are in a new file. Once the cause is gone, run dmt load %s against "+
+		"the same cluster. Repeating this command does not send them.", f.name, shell.Quote(name))
 }
 
 // explainRejection returns the cause of a rejection and its remedy.
@@ -95,20 +100,28 @@ func explainRejection(reason string) string {
 }
 
 // saveRefusedValues writes a new file of refused values, and returns its name.
-func (l *loader) saveRefusedValues(f *loadFile, base window.Width) (name string, err error) {
-	rows, err := l.openRowStream(f, noBar)
-	if err != nil {
-		return "", err
-	}
-	defer func() { _ = rows.Close() }() // the file was only read
-
-	file, err := createRefusedFile(f.name)
+func (c *claimSender) saveRefusedValues(ctx context.Context) (name string, _ error) {
+	file, err := createRefusedFile(c.file.name)
 	if err != nil {
 		return "", err
 	}
 
-	w := &refusedWriter{out: bufio.NewWriter(file), metric: l.metric, base: base, retryID: rand.Text()}
-	if err := errors.Join(w.copyRows(f, rows), file.Close()); err != nil {
+	w := &refusedWriter{
+		out: bufio.NewWriter(file), base: c.tiers.Base(), retryID: fmt.Sprint(rand.Text(), ".", c.claim.GetSerial()),
+		sketchByBucket: make(map[refusedBucket]*sketch.Sketch),
+	}
+
+	slices.Sort(c.refused.retryable)
+	retryable, position := c.refused.retryable, uint64(0)
+	err = c.each(ctx, func(r *row) error {
+		position++
+		if len(retryable) == 0 || retryable[0] != position-1 {
+			return nil
+		}
+		retryable = retryable[1:]
+		return w.add(c.file.metricOf(r), c.file.nodes[r.node].node, r)
+	})
+	if err := errors.Join(err, w.flush(), file.Close()); err != nil {
 		return "", errors.Join(err, os.Remove(file.Name()))
 	}
 	return file.Name(), nil
@@ -145,7 +158,6 @@ const maxPendingRefusedLines = 20_000
 // refusedWriter writes a file of refused values. It merges the rows of a series and bucket into one line.
 type refusedWriter struct {
 	out     *bufio.Writer
-	metric  string
 	base    window.Width
 	retryID string
 
@@ -158,48 +170,26 @@ type refusedBucket struct {
 	start        int64
 }
 
-// copyRows writes the retryable rows of f.
-func (w *refusedWriter) copyRows(f *loadFile, rows *rowStream) error {
-	w.sketchByBucket = make(map[refusedBucket]*sketch.Sketch)
-	for _, isRetryable := range f.refused.isRetryable {
-		r, err := rows.next()
-		if err != nil {
-			return err
-		}
-		if isRetryable {
-			w.add(r)
-		}
-
-		if len(w.pending) < maxPendingRefusedLines {
-			continue
-		}
+func (w *refusedWriter) add(metric, node string, r *row) error {
+	if len(w.pending) == maxPendingRefusedLines {
 		if err := w.flush(); err != nil {
 			return err
 		}
 	}
 
-	if err := rows.checkUnchanged(f.contentID); err != nil {
-		return err
-	}
-	return w.flush()
-}
-
-func (w *refusedWriter) add(r datafile.Row) {
-	if r.Exported != nil {
-		w.pending = append(w.pending, r)
-		return
+	bucket, width := refusedBucket{metric: metric, node: node, start: w.base.Floor(r.unix)}, w.base
+	if r.sketch != nil {
+		bucket.start, width = r.unix, window.Width(r.width)
 	}
 
-	bucket := refusedBucket{metric: cmp.Or(r.Metric, w.metric), node: r.Node, start: w.base.Floor(r.Unix)}
+	// A line of an export stays as it is.
 	s := w.sketchByBucket[bucket]
-	if s == nil {
+	if s == nil || r.sketch != nil {
 		s = new(sketch.Sketch)
 		w.sketchByBucket[bucket] = s
-
-		exported := &datafile.Exported{Metric: bucket.metric, Width: w.base, Sketch: s}
-		w.pending = append(w.pending, datafile.Row{Unix: bucket.start, Node: r.Node, Exported: exported})
+		w.pending = append(w.pending, datafile.Row{Unix: bucket.start, Node: node, Exported: &datafile.Exported{Metric: metric, Width: width, Sketch: s}})
 	}
-	addRowToSketch(s, r)
+	return r.addTo(s)
 }
 
 func (w *refusedWriter) flush() error {

@@ -5,21 +5,70 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
-	"strings"
+	"path"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
-	"github.com/distributed-median-tracker/dmt/internal/base/shell"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-func (l *loader) previewAllFiles(ctx context.Context, tiers window.Tiers) error {
+// Rule 7 of DESIGN.md compares the first lines of a file. With fewer, more files would pass for others. With more, a
+// short file would be recognised only until it grows.
+const readingLines = 100
+
+// maxListedLines bounds the invalid lines that the ledger keeps of a file, and the corrected rows.
+const maxListedLines = 1000
+
+// loadFile is an input file with the results of its scan.
+type loadFile struct {
+	*datafile.File
+	rowNames
+	name string
+	rows cachedRows
+
+	rowCount      int
+	valueCount    uint64 // number of values in the valid rows
+	zeroCountRows int    // rows with the count 0, which rowCount excludes
+	lastLine      int    // of the last valid row
+	content       contentID
+	// the hash of all rows except the last; set only if that has no newline, and so may be incomplete
+	cutContent []byte
+
+	earliestTime, latestTime int64
+	span                     window.Span // of the rows that the cluster's retention and clock admit
+	expiredRowCount          int         // number of rows older than the retention cutoff
+	hasSeconds               bool        // some row is not at a whole minute
+	mixed                    error       // see datafile.MixedError
+
+	// source identifies the first valid row, or that of the original for a file of rejected rows.
+	source string
+	// originalLines maps the lines of a file of rejected rows to those of its original. It is empty above maxListedLines.
+	originalLines    map[int]int
+	hasOriginalLines bool // it has those of all valid rows
+	// The first lines have the hash readingID, and give the rows of reading.
+	readingID uint64
+	reading   *dmtv1.Reading
+
+	invalidRowCount int
+	invalidLines    []uint32       // as in dmtv1.LoadedFile
+	invalidRows     invalidRowList // only with --judge-new-rows
+	rejects         *rejectsFile
+	rejectsErr      error // error from creating the file of rejected rows
+
+	sent       sendResult
+	wasAdopted bool // this run has found a load of 0.11.0
+}
+
+func (l *loader) previewAllFiles(ctx context.Context) error {
 	for _, f := range l.files {
-		if err := l.previewFile(ctx, f, tiers); err != nil {
+		if err := l.previewFile(ctx, f); err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
 	}
@@ -31,23 +80,16 @@ func (l *loader) previewAllFiles(ctx context.Context, tiers window.Tiers) error 
 }
 
 // previewFile scans a file and prints its detected format, its time range and the tiers that will store
-// it. This lets the user notice a misread format or expired rows before anything is sent. If tiers
-// is nil, retention is not reported.
-func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tiers) error {
-	now, oldest, target := time.Now().Unix(), window.MinTime, ""
-	if tiers != nil {
-		oldest = max(tiers.MaxPast(now), l.retentionCutoff)
-	}
-
-	var err error
-	if f.source.originalLines, err = f.OriginalLines(maxMarkedRows); err != nil {
+// it. This lets the user notice a misread format or expired rows before anything is sent.
+func (l *loader) previewFile(ctx context.Context, f *loadFile) (err error) {
+	if f.originalLines, err = f.OriginalLines(maxListedLines); err != nil {
 		return err
 	}
-	form, warnings, err := l.scanFile(ctx, f, oldest)
+	if f.source, err = findSource(f); err != nil {
+		return err
+	}
+	form, warnings, err := l.scanFile(ctx, f)
 	if err != nil {
-		return err
-	}
-	if err := l.readCorrectedRows(ctx, f); err != nil {
 		return err
 	}
 
@@ -56,14 +98,16 @@ func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tier
 			l.printNote("warning: %s: %s", f.name, text)
 		}
 	}()
-	if f.earliestTime > f.latestTime {
+	if f.rowCount == 0 {
 		l.printNote("%s: %s; no rows", f.name, form)
 		return nil
 	}
-	if tiers != nil {
-		target = ", " + describeTargetTiers(tiers, max(f.earliestTime, oldest), f.latestTime, now)
+
+	now, oldest, target := time.Now().Unix(), l.admitted.From, ""
+	if l.client != nil {
+		target = ", " + describeTargetTiers(l.tiers, max(f.earliestTime, oldest), f.latestTime, now)
 		hasRule := cutoffOfRules(l.retentionRules, window.Metric(l.metric).Name(), now) > window.MinTime
-		if hasRule || f.hasMetricPerRow && len(l.retentionRules) > 0 {
+		if hasRule || f.metrics[0].text != "" && len(l.retentionRules) > 0 {
 			target += `, unless "dmt retention rules" has a shorter age`
 		}
 	}
@@ -74,14 +118,55 @@ func (l *loader) previewFile(ctx context.Context, f *loadFile, tiers window.Tier
 	return nil
 }
 
-// scanFile makes the first pass over a file. It reports invalid rows, computes the content hashes and
-// the time range, and returns a description of the detected format.
-func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form string, warnings []string, err error) {
-	streams := l.streams
-	if f.isOtherReading {
-		streams = cli.Streams{Err: io.Discard} // the bar of the load is already shown
+// cutoffOfRules returns a time from which no matching rule has removed values of a name.
+func cutoffOfRules(rules []client.RetentionRule, name string, now int64) int64 {
+	cutoff := window.MinTime
+	for _, rule := range rules {
+		age, err := window.ParseDuration(rule.MaxAge) // fails for "forever"
+		if matches, _ := path.Match(rule.Pattern, name); matches && err == nil {
+			cutoff = max(cutoff, now-int64(age/time.Second))
+		}
 	}
-	bar := cli.NewBar(streams, "checking", f.Size())
+	return cutoff
+}
+
+// findSource returns the source of a file, which its labels do not change.
+func findSource(f *loadFile) (_ string, err error) {
+	if source := f.RecordedSource(); source != "" {
+		return source, nil
+	}
+
+	rows, err := f.Rows(io.Discard)
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, rows.Close()) }()
+
+	// Without a valid row, the text of the last invalid one serves. The scan reports any other error.
+	var first datafile.Row
+	for {
+		r, err := rows.Read()
+		rejected, isRejected := errors.AsType[*datafile.RejectedRow](err)
+		if isRejected {
+			first.Node = rejected.Text
+			continue
+		}
+		if err == nil {
+			first = r
+			first.Metric = ""
+		}
+		break
+	}
+
+	var names rowNames
+	content := newContentHash(&names, "")
+	content.add(new(names.convert(&first)))
+	return fmt.Sprintf("%x", content.id()), nil
+}
+
+// scanFile parses a file, and reports its invalid rows. It returns a description of the detected format.
+func (l *loader) scanFile(ctx context.Context, f *loadFile) (form string, warnings []string, err error) {
+	bar := cli.NewBar(l.streams, "checking", f.Size())
 	rows, err := f.Rows(bar)
 	if err != nil {
 		return "", nil, err
@@ -91,66 +176,129 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile, oldest int64) (form 
 		l.finishRejectsFile(f, err == nil)
 	}()
 	defer bar.Finish()
+
 	f.earliestTime, f.latestTime = window.MaxTime, window.MinTime
-	f.metricNames = make(map[string]bool)
-	sum, keptNode := newContentHash(l.metric), ""
-	lastLine := 0
-	cached := cacheWriter{cache: &l.cache}
+	s := fileScan{loadFile: f, loader: l, hash: newContentHash(&f.rowNames, l.metric), firstLines: xxhash.New()}
+	_, _ = fmt.Fprintln(s.firstLines, l.metric, f.ValueColumn()) // a hash does not fail
+
+	// Another program may have cut the stream within a line, and the next load gets all of it.
+	skipsCutLine, hasCutLine := l.args.onlyNew && f.name == "-", false
+
 	for ctx.Err() == nil {
 		r, err := rows.Read()
-		switch refused, isRefused := errors.AsType[*datafile.RejectedRow](err); {
-		case isRefused && f.isOtherReading:
-			continue
-		case isRefused:
-			l.rejectRow(bar.Above(), f, refused)
-			f.source.addInvalidLine(refused.Line)
-			if l.args.judgeNew && !l.args.loadAgain {
-				f.invalidRows.add(refused.Text, f.rowCount, sum)
-			}
-			continue
-		case errors.Is(err, io.EOF):
-			f.contentID = sum.id()
-			f.cachedChunks = cached.finish()
+		rejected, isRejected := errors.AsType[*datafile.RejectedRow](err)
+		mixed, isMixed := errors.AsType[*datafile.MixedError](err)
+		if isMixed {
+			f.mixed = mixed
+		}
+
+		switch {
+		case skipsCutLine && (isRejected || err == nil) && rows.Unterminated():
+			hasCutLine = true
+		case isRejected:
+			l.rejectRow(bar.Above(), f, rejected)
+			s.addInvalid(rejected)
+		case isMixed || errors.Is(err, io.EOF):
+			s.finish()
 			f.zeroCountRows = rows.ZeroCountRows()
-			return rows.DescribeFormat() + keptNode, rows.Warnings(), nil
+			warnings = rows.Warnings()
+			if hasCutLine {
+				warnings = append(warnings, "the last line has no newline, so --only-new leaves it out")
+			}
+			return rows.DescribeFormat() + s.keptNode, warnings, nil
 		case err != nil:
 			return "", nil, err
-		}
-		f.source.addValidRow(r, r.Line != lastLine)
-		lastLine = r.Line
-		if err := l.fetchKnownNodes(ctx, r); err != nil {
-			return "", nil, err
-		}
-		if r.Node = l.knownNodes.chooseNode(r); r.Node == r.NodeWithUnit && r.Node != "" && keptNode == "" {
-			keptNode = fmt.Sprintf("; existing nodes such as %q keep their names", r.Node)
-		}
-		if f.rowCount > 0 && f.rowCount%blockRows == 0 {
-			f.prefixHashes = append(f.prefixHashes, sum.id())
-		}
-		if f.rowCount > 0 && rows.Unterminated() {
-			f.contentIDWithoutLastRow = sum.id()
-		}
-		f.rowCount++
-		f.valueCount += r.ValueCount()
-		// Rows of one bucket share a sketch. One that is too large would stop the load halfway.
-		if r.Count > 0 && f.valueCount > sketch.MaxCount {
-			return "", nil, fmt.Errorf("line %d: the counts add up to more than %d: check --count-column, or split the file",
-				r.Line, uint64(sketch.MaxCount))
-		}
-		sum.add(r)
-		f.rows.add(r)
-		f.hasMetricPerRow = r.Metric != "" || r.Exported != nil
-		if r.Exported != nil {
-			f.metricNames[window.Metric(r.Exported.Metric).Name()] = true
-		} else {
-			cached.add(&r)
-		}
-		f.earliestTime, f.latestTime = min(f.earliestTime, r.Unix), max(f.latestTime, r.Unix)
-		if r.Unix < oldest {
-			f.expiredRowCount++
+		default:
+			if err := s.addValid(ctx, &r, rows); err != nil {
+				return "", nil, err
+			}
 		}
 	}
 	return "", nil, ctx.Err()
+}
+
+// fileScan collects the results of a scan.
+type fileScan struct {
+	*loadFile
+	loader *loader
+	hash   *contentHash
+
+	firstLines *xxhash.Digest
+	lineCount  int // of the valid rows
+	keptNode   string
+}
+
+func (s *fileScan) addInvalid(rejected *datafile.RejectedRow) {
+	if len(s.invalidLines) < maxListedLines {
+		s.invalidLines = append(s.invalidLines, uint32(rejected.Line))
+	} else {
+		s.invalidLines[maxListedLines-1] = 0
+	}
+
+	if s.loader.args.judgeNew {
+		s.invalidRows.add(rejected.Text, s.rowCount, s.hash)
+	}
+}
+
+func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *datafile.Reader) error {
+	l := s.loader
+	if parsed.NodeWithUnit != "" {
+		if err := l.fetchKnownNodes(ctx, parsed); err != nil {
+			return err
+		}
+		parsed.Node = l.knownNodes.chooseNode(parsed)
+		if parsed.Node == parsed.NodeWithUnit && s.keptNode == "" {
+			s.keptNode = fmt.Sprintf("; existing nodes such as %q keep their names", parsed.Node)
+		}
+	}
+
+	if parsed.Line != s.lastLine {
+		s.lastLine = parsed.Line
+		s.lineCount++
+		s.hasOriginalLines = (s.hasOriginalLines || s.lineCount == 1) && s.originalLines[parsed.Line] > 0
+		if s.lineCount <= readingLines {
+			_, _ = s.firstLines.WriteString(rows.Text() + "\n") // a hash does not fail
+		} else if s.reading == nil {
+			s.finishReading()
+		}
+	}
+	if s.rowCount > 0 && rows.Unterminated() {
+		s.cutContent = new(s.hash.id())[:]
+	}
+
+	r := s.convert(parsed)
+	r.lineHash = xxhash.Sum64(s.hash.add(&r)) ^ xxhash.Sum64String(rows.Text())
+	s.rows.add(&r)
+	s.rowCount++
+	s.valueCount += r.count
+
+	// Rows of one bucket share a sketch. One that is too large would stop the load halfway.
+	if parsed.Count > 0 && s.valueCount > sketch.MaxCount {
+		return fmt.Errorf("line %d: the counts add up to more than %d: check --count-column, or split the file", r.line, uint64(sketch.MaxCount))
+	}
+
+	s.earliestTime, s.latestTime = min(s.earliestTime, r.unix), max(s.latestTime, r.unix)
+	s.hasSeconds = s.hasSeconds || r.unix%60 != 0
+	switch {
+	case l.admitted.Contains(r.unix):
+		s.span = spanset.Enclosing(s.span, r.span())
+	case r.unix < l.admitted.From:
+		s.expiredRowCount++
+	}
+	return nil
+}
+
+func (s *fileScan) finishReading() {
+	s.readingID = s.firstLines.Sum64()
+	s.reading = &dmtv1.Reading{Content: new(s.hash.id())[:], From: s.span.From, To: s.span.To}
+}
+
+func (s *fileScan) finish() {
+	s.rows.finish()
+	s.content = s.hash.id()
+	if s.reading == nil {
+		s.finishReading()
+	}
 }
 
 // describeTargetTiers describes the tiers that will store values with times from first to last, and their retention.
@@ -184,98 +332,4 @@ func describeKeep(seconds int64) string {
 		return "forever"
 	}
 	return "until " + window.FormatKeep(seconds) + " old"
-}
-
-// rejectsFile is FILE.rejected.csv, which collects the invalid rows of an input file.
-type rejectsFile struct {
-	*datafile.RejectedWriter
-	name string
-	file *os.File
-}
-
-func createRejectsFile(f *loadFile) (*rejectsFile, error) {
-	source, err := chooseSource(f)
-	if err != nil {
-		return nil, err
-	}
-
-	name := f.name + ".rejected.csv"
-	file, err := createFileOfRows(name, f.name)
-	if err != nil {
-		return nil, err
-	}
-	return &rejectsFile{f.NewRejectedWriter(file, source), name, file}, nil
-}
-
-// createFileOfRows creates a file for rows of source. It fails if the name exists, even as a link, because that
-// file may hold the user's corrections.
-func createFileOfRows(name, source string) (*os.File, error) {
-	// The new file may get another group than the source, and a link may lead into a private directory. So it is
-	// private unless everyone may read the source.
-	const readableByAll = 0o444
-	mode := fs.FileMode(0o600)
-	if info, err := os.Lstat(source); err == nil && info.Mode().IsRegular() && info.Mode()&readableByAll == readableByAll {
-		mode |= readableByAll
-	}
-	return os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
-}
-
-// close flushes and closes the file of rejected rows. It removes the file if the caller did not
-// finish it, or if a write failed.
-func (r *rejectsFile) close(complete bool) error {
-	err := errors.Join(r.Flush(), r.file.Close())
-	if complete && err == nil {
-		return nil
-	}
-	return errors.Join(err, os.Remove(r.name))
-}
-
-// rejectRow reports an invalid row and appends it to the rejects file.
-func (l *loader) rejectRow(w io.Writer, f *loadFile, row *datafile.RejectedRow) {
-	if f.invalidRowCount++; f.invalidRowCount == 1 && f.name != "-" && !l.args.dryRun {
-		f.rejects, f.rejectsErr = createRejectsFile(f)
-	}
-	cli.ReportInvalidLine(w, f.invalidRowCount, "%s: %v", f.name, row)
-	if f.rejects == nil {
-		return
-	}
-
-	// A row that is rejected once more keeps its line in the original.
-	saved := *row
-	if len(f.source.originalLines) > 0 {
-		saved.Line = f.source.originalLines[row.Line]
-	}
-	f.rejects.Add(&saved)
-}
-
-// finishRejectsFile closes the rejects file of f and prints how to load the corrected rows.
-func (l *loader) finishRejectsFile(f *loadFile, complete bool) {
-	err := f.rejectsErr
-	if f.rejects != nil {
-		err = f.rejects.close(complete)
-	}
-	switch {
-	case !complete || f.rejects == nil && err == nil:
-	case errors.Is(err, fs.ErrExist):
-		l.printNote("%s.rejected.csv already exists and was left unchanged", f.name)
-	case err != nil:
-		l.printNote("could not save the skipped rows: %v", err)
-	default:
-		l.printNote("the skipped rows are in %s: correct them there and run dmt load %s against the same "+
-			"cluster. Do not correct %s: a file that repeats loaded rows is refused.",
-			f.rejects.name, l.argsToReloadRejectedRows(f), f.name)
-	}
-}
-
-// argsToReloadRejectedRows returns the "dmt load" arguments for the rejects file of f. No format
-// flags are needed, because the file's header comments describe its format.
-func (l *loader) argsToReloadRejectedRows(f *loadFile) string {
-	args := []string{f.rejects.name}
-	if strings.HasPrefix(args[0], "-") {
-		args[0] = "./" + args[0]
-	}
-	if l.metric != "" {
-		args = append(args, "--metric", l.metric)
-	}
-	return shell.Join(args...)
 }

@@ -1025,9 +1025,7 @@ func (x *Refusal) GetMessage() string {
 type SettledRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Producer IDs, 16 bytes each.
-	Producers [][]byte `protobuf:"bytes,1,rep,name=producers,proto3" json:"producers,omitempty"`
-	// Asks for the fingerprints of the producers that pass this filter.
-	Filter        *ProducerFilter `protobuf:"bytes,2,opt,name=filter,proto3" json:"filter,omitempty"`
+	Producers     [][]byte `protobuf:"bytes,1,rep,name=producers,proto3" json:"producers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1069,132 +1067,6 @@ func (x *SettledRequest) GetProducers() [][]byte {
 	return nil
 }
 
-func (x *SettledRequest) GetFilter() *ProducerFilter {
-	if x != nil {
-		return x.Filter
-	}
-	return nil
-}
-
-// A Bloom filter of producer IDs. Package internal/base/idfilter defines its bits.
-type ProducerFilter struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Every producer passes an empty filter.
-	Bits []byte `protobuf:"bytes,1,opt,name=bits,proto3" json:"bits,omitempty"`
-	// The number of bits that each producer sets.
-	Hashes        uint32 `protobuf:"varint,2,opt,name=hashes,proto3" json:"hashes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ProducerFilter) Reset() {
-	*x = ProducerFilter{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ProducerFilter) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ProducerFilter) ProtoMessage() {}
-
-func (x *ProducerFilter) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ProducerFilter.ProtoReflect.Descriptor instead.
-func (*ProducerFilter) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{14}
-}
-
-func (x *ProducerFilter) GetBits() []byte {
-	if x != nil {
-		return x.Bits
-	}
-	return nil
-}
-
-func (x *ProducerFilter) GetHashes() uint32 {
-	if x != nil {
-		return x.Hashes
-	}
-	return 0
-}
-
-// The producers that pass a ProducerFilter.
-type ProducerMatches struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The last four bytes of each ID, big-endian. Expired producers may be included.
-	Fingerprints []uint32 `protobuf:"fixed32,1,rep,packed,name=fingerprints,proto3" json:"fingerprints,omitempty"`
-	// If false, too many producers passed, and none are listed.
-	Complete bool `protobuf:"varint,2,opt,name=complete,proto3" json:"complete,omitempty"`
-	// The number of all producers, from which a client derives the size of its filter.
-	Total         uint64 `protobuf:"varint,3,opt,name=total,proto3" json:"total,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *ProducerMatches) Reset() {
-	*x = ProducerMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *ProducerMatches) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*ProducerMatches) ProtoMessage() {}
-
-func (x *ProducerMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use ProducerMatches.ProtoReflect.Descriptor instead.
-func (*ProducerMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{15}
-}
-
-func (x *ProducerMatches) GetFingerprints() []uint32 {
-	if x != nil {
-		return x.Fingerprints
-	}
-	return nil
-}
-
-func (x *ProducerMatches) GetComplete() bool {
-	if x != nil {
-		return x.Complete
-	}
-	return false
-}
-
-func (x *ProducerMatches) GetTotal() uint64 {
-	if x != nil {
-		return x.Total
-	}
-	return 0
-}
-
 type SettledResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The requested producers that the cluster has a record of, in the order of the request.
@@ -1203,16 +1075,14 @@ type SettledResponse struct {
 	AppliedIndex uint64 `protobuf:"varint,2,opt,name=applied_index,json=appliedIndex,proto3" json:"applied_index,omitempty"`
 	ClusterId    string `protobuf:"bytes,3,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	// The log clock, in Unix milliseconds. A producer's record expires a week after its last batch.
-	ClockMs int64 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
-	// Absent if the request has no filter, or if the member is too busy to apply it.
-	Matches       *ProducerMatches `protobuf:"bytes,5,opt,name=matches,proto3" json:"matches,omitempty"`
+	ClockMs       int64 `protobuf:"varint,4,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SettledResponse) Reset() {
 	*x = SettledResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1224,7 +1094,7 @@ func (x *SettledResponse) String() string {
 func (*SettledResponse) ProtoMessage() {}
 
 func (x *SettledResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1237,7 +1107,7 @@ func (x *SettledResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledResponse.ProtoReflect.Descriptor instead.
 func (*SettledResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{16}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SettledResponse) GetProducers() []*SettledProducer {
@@ -1268,13 +1138,6 @@ func (x *SettledResponse) GetClockMs() int64 {
 	return 0
 }
 
-func (x *SettledResponse) GetMatches() *ProducerMatches {
-	if x != nil {
-		return x.Matches
-	}
-	return nil
-}
-
 // SettledProducer lists a producer's resolved sequence numbers, whose batches need not be sent
 // again.
 type SettledProducer struct {
@@ -1293,7 +1156,7 @@ type SettledProducer struct {
 
 func (x *SettledProducer) Reset() {
 	*x = SettledProducer{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1305,7 +1168,7 @@ func (x *SettledProducer) String() string {
 func (*SettledProducer) ProtoMessage() {}
 
 func (x *SettledProducer) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1318,7 +1181,7 @@ func (x *SettledProducer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettledProducer.ProtoReflect.Descriptor instead.
 func (*SettledProducer) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{17}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SettledProducer) GetProducer() []byte {
@@ -1361,7 +1224,7 @@ type HandInStreamsRequest struct {
 
 func (x *HandInStreamsRequest) Reset() {
 	*x = HandInStreamsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1373,7 +1236,7 @@ func (x *HandInStreamsRequest) String() string {
 func (*HandInStreamsRequest) ProtoMessage() {}
 
 func (x *HandInStreamsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1386,7 +1249,7 @@ func (x *HandInStreamsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandInStreamsRequest.ProtoReflect.Descriptor instead.
 func (*HandInStreamsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{18}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *HandInStreamsRequest) GetStreams() []*SalvagedStream {
@@ -1421,7 +1284,7 @@ type SalvagedStream struct {
 
 func (x *SalvagedStream) Reset() {
 	*x = SalvagedStream{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1296,7 @@ func (x *SalvagedStream) String() string {
 func (*SalvagedStream) ProtoMessage() {}
 
 func (x *SalvagedStream) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1309,7 @@ func (x *SalvagedStream) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SalvagedStream.ProtoReflect.Descriptor instead.
 func (*SalvagedStream) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{19}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SalvagedStream) GetStream() []byte {
@@ -1491,7 +1354,7 @@ type HandInStreamsResponse struct {
 
 func (x *HandInStreamsResponse) Reset() {
 	*x = HandInStreamsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1503,7 +1366,7 @@ func (x *HandInStreamsResponse) String() string {
 func (*HandInStreamsResponse) ProtoMessage() {}
 
 func (x *HandInStreamsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1516,7 +1379,7 @@ func (x *HandInStreamsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandInStreamsResponse.ProtoReflect.Descriptor instead.
 func (*HandInStreamsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *HandInStreamsResponse) GetStreams() []*StreamMemory {
@@ -1553,7 +1416,7 @@ type StreamMemory struct {
 
 func (x *StreamMemory) Reset() {
 	*x = StreamMemory{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1565,7 +1428,7 @@ func (x *StreamMemory) String() string {
 func (*StreamMemory) ProtoMessage() {}
 
 func (x *StreamMemory) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1578,7 +1441,7 @@ func (x *StreamMemory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamMemory.ProtoReflect.Descriptor instead.
 func (*StreamMemory) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StreamMemory) GetCounted() bool {
@@ -1628,7 +1491,7 @@ type AddValuesRequest struct {
 
 func (x *AddValuesRequest) Reset() {
 	*x = AddValuesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1640,7 +1503,7 @@ func (x *AddValuesRequest) String() string {
 func (*AddValuesRequest) ProtoMessage() {}
 
 func (x *AddValuesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1653,7 +1516,7 @@ func (x *AddValuesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddValuesRequest.ProtoReflect.Descriptor instead.
 func (*AddValuesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AddValuesRequest) GetMetric() string {
@@ -1732,7 +1595,7 @@ type AddValuesResponse struct {
 
 func (x *AddValuesResponse) Reset() {
 	*x = AddValuesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +1607,7 @@ func (x *AddValuesResponse) String() string {
 func (*AddValuesResponse) ProtoMessage() {}
 
 func (x *AddValuesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +1620,7 @@ func (x *AddValuesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddValuesResponse.ProtoReflect.Descriptor instead.
 func (*AddValuesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AddValuesResponse) GetCount() uint64 {
@@ -1801,7 +1664,7 @@ type PlanImportRequest struct {
 
 func (x *PlanImportRequest) Reset() {
 	*x = PlanImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1813,7 +1676,7 @@ func (x *PlanImportRequest) String() string {
 func (*PlanImportRequest) ProtoMessage() {}
 
 func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1826,7 +1689,7 @@ func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportRequest.ProtoReflect.Descriptor instead.
 func (*PlanImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PlanImportRequest) GetName() string {
@@ -1897,7 +1760,7 @@ type SourceSeries struct {
 
 func (x *SourceSeries) Reset() {
 	*x = SourceSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1909,7 +1772,7 @@ func (x *SourceSeries) String() string {
 func (*SourceSeries) ProtoMessage() {}
 
 func (x *SourceSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1922,7 +1785,7 @@ func (x *SourceSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceSeries.ProtoReflect.Descriptor instead.
 func (*SourceSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SourceSeries) GetMetric() string {
@@ -1975,7 +1838,7 @@ type StoredRun struct {
 
 func (x *StoredRun) Reset() {
 	*x = StoredRun{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1987,7 +1850,7 @@ func (x *StoredRun) String() string {
 func (*StoredRun) ProtoMessage() {}
 
 func (x *StoredRun) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2000,7 +1863,7 @@ func (x *StoredRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredRun.ProtoReflect.Descriptor instead.
 func (*StoredRun) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StoredRun) GetSeries() uint32 {
@@ -2098,7 +1961,7 @@ type ImportSpan struct {
 
 func (x *ImportSpan) Reset() {
 	*x = ImportSpan{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2110,7 +1973,7 @@ func (x *ImportSpan) String() string {
 func (*ImportSpan) ProtoMessage() {}
 
 func (x *ImportSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2123,7 +1986,7 @@ func (x *ImportSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSpan.ProtoReflect.Descriptor instead.
 func (*ImportSpan) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *ImportSpan) GetFrom() int64 {
@@ -2150,7 +2013,7 @@ type ImportLayout struct {
 
 func (x *ImportLayout) Reset() {
 	*x = ImportLayout{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2162,7 +2025,7 @@ func (x *ImportLayout) String() string {
 func (*ImportLayout) ProtoMessage() {}
 
 func (x *ImportLayout) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2175,7 +2038,7 @@ func (x *ImportLayout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLayout.ProtoReflect.Descriptor instead.
 func (*ImportLayout) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ImportLayout) GetSpan() *ImportSpan {
@@ -2205,7 +2068,7 @@ type ImportSeries struct {
 
 func (x *ImportSeries) Reset() {
 	*x = ImportSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2217,7 +2080,7 @@ func (x *ImportSeries) String() string {
 func (*ImportSeries) ProtoMessage() {}
 
 func (x *ImportSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2230,7 +2093,7 @@ func (x *ImportSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSeries.ProtoReflect.Descriptor instead.
 func (*ImportSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ImportSeries) GetHash() uint64 {
@@ -2284,7 +2147,7 @@ type PlanImportResponse struct {
 
 func (x *PlanImportResponse) Reset() {
 	*x = PlanImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2296,7 +2159,7 @@ func (x *PlanImportResponse) String() string {
 func (*PlanImportResponse) ProtoMessage() {}
 
 func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2309,7 +2172,7 @@ func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportResponse.ProtoReflect.Descriptor instead.
 func (*PlanImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PlanImportResponse) GetNodeLabel() string {
@@ -2431,7 +2294,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2443,7 +2306,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2456,7 +2319,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ImportRequest) GetFrom() int64 {
@@ -2527,7 +2390,7 @@ type ImportResponse struct {
 
 func (x *ImportResponse) Reset() {
 	*x = ImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2539,7 +2402,7 @@ func (x *ImportResponse) String() string {
 func (*ImportResponse) ProtoMessage() {}
 
 func (x *ImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2552,7 +2415,7 @@ func (x *ImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
 func (*ImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ImportResponse) GetBusy() string {
@@ -2610,7 +2473,7 @@ type ImportOutcome struct {
 
 func (x *ImportOutcome) Reset() {
 	*x = ImportOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2622,7 +2485,7 @@ func (x *ImportOutcome) String() string {
 func (*ImportOutcome) ProtoMessage() {}
 
 func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2635,7 +2498,7 @@ func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportOutcome.ProtoReflect.Descriptor instead.
 func (*ImportOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ImportOutcome) GetOutcome() string {
@@ -2674,7 +2537,7 @@ type ImportLoadRequest struct {
 
 func (x *ImportLoadRequest) Reset() {
 	*x = ImportLoadRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2686,7 +2549,7 @@ func (x *ImportLoadRequest) String() string {
 func (*ImportLoadRequest) ProtoMessage() {}
 
 func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2699,7 +2562,7 @@ func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadRequest.ProtoReflect.Descriptor instead.
 func (*ImportLoadRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 type ImportLoadResponse struct {
@@ -2713,7 +2576,7 @@ type ImportLoadResponse struct {
 
 func (x *ImportLoadResponse) Reset() {
 	*x = ImportLoadResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2725,7 +2588,7 @@ func (x *ImportLoadResponse) String() string {
 func (*ImportLoadResponse) ProtoMessage() {}
 
 func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2738,7 +2601,7 @@ func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadResponse.ProtoReflect.Descriptor instead.
 func (*ImportLoadResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ImportLoadResponse) GetAppliedIndex() uint64 {
@@ -2868,7 +2731,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2880,7 +2743,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2893,7 +2756,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *QueryRequest) GetMetric() string {
@@ -3182,7 +3045,7 @@ type ResultSeries struct {
 
 func (x *ResultSeries) Reset() {
 	*x = ResultSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3194,7 +3057,7 @@ func (x *ResultSeries) String() string {
 func (*ResultSeries) ProtoMessage() {}
 
 func (x *ResultSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3207,7 +3070,7 @@ func (x *ResultSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultSeries.ProtoReflect.Descriptor instead.
 func (*ResultSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ResultSeries) GetValues() []string {
@@ -3276,7 +3139,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3288,7 +3151,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3301,7 +3164,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *QueryResponse) GetMetric() string {
@@ -3478,7 +3341,7 @@ type Calendar struct {
 
 func (x *Calendar) Reset() {
 	*x = Calendar{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3490,7 +3353,7 @@ func (x *Calendar) String() string {
 func (*Calendar) ProtoMessage() {}
 
 func (x *Calendar) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3503,7 +3366,7 @@ func (x *Calendar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
 func (*Calendar) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Calendar) GetPeriod() string {
@@ -3557,7 +3420,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3569,7 +3432,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3582,7 +3445,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -3613,7 +3476,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3625,7 +3488,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3638,7 +3501,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -3698,7 +3561,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3573,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +3586,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -3764,7 +3627,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3639,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3652,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -3814,7 +3677,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3826,7 +3689,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3839,7 +3702,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -3873,7 +3736,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3885,7 +3748,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3898,7 +3761,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -3942,7 +3805,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3954,7 +3817,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3967,7 +3830,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -4074,7 +3937,7 @@ type ReplacedNodes struct {
 
 func (x *ReplacedNodes) Reset() {
 	*x = ReplacedNodes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +3949,7 @@ func (x *ReplacedNodes) String() string {
 func (*ReplacedNodes) ProtoMessage() {}
 
 func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +3962,7 @@ func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
 func (*ReplacedNodes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReplacedNodes) GetCount() int32 {
@@ -4127,7 +3990,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4002,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4015,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -4210,7 +4073,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4222,7 +4085,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4235,7 +4098,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Result) GetNode() string {
@@ -4375,7 +4238,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4387,7 +4250,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4400,7 +4263,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -4428,7 +4291,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4440,7 +4303,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4453,7 +4316,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -4478,7 +4341,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4490,7 +4353,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4503,7 +4366,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -4552,7 +4415,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4564,7 +4427,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4577,7 +4440,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Votes) GetNode() string {
@@ -4628,7 +4491,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4640,7 +4503,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4653,7 +4516,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -4697,7 +4560,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4709,7 +4572,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4722,7 +4585,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -4804,7 +4667,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4816,7 +4679,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4829,7 +4692,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -4908,7 +4771,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4920,7 +4783,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4933,7 +4796,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -4976,7 +4839,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4988,7 +4851,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5001,7 +4864,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -5050,7 +4913,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5062,7 +4925,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5075,7 +4938,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -5156,7 +5019,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5168,7 +5031,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5181,7 +5044,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -5218,7 +5081,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5230,7 +5093,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5243,7 +5106,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -5286,7 +5149,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5161,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5174,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -5396,7 +5259,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5408,7 +5271,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5421,7 +5284,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -5476,7 +5339,7 @@ type LabelNames struct {
 
 func (x *LabelNames) Reset() {
 	*x = LabelNames{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5488,7 +5351,7 @@ func (x *LabelNames) String() string {
 func (*LabelNames) ProtoMessage() {}
 
 func (x *LabelNames) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5501,7 +5364,7 @@ func (x *LabelNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelNames.ProtoReflect.Descriptor instead.
 func (*LabelNames) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LabelNames) GetNames() []string {
@@ -5525,7 +5388,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5537,7 +5400,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5550,7 +5413,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -5586,7 +5449,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5598,7 +5461,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5611,7 +5474,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -5652,7 +5515,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5664,7 +5527,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5677,7 +5540,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -5746,7 +5609,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5758,7 +5621,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5771,7 +5634,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -5822,7 +5685,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +5697,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +5710,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -5885,7 +5748,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5897,7 +5760,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5910,7 +5773,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -5980,7 +5843,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5992,7 +5855,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6005,7 +5868,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -6138,7 +6001,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6150,7 +6013,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6163,7 +6026,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -6223,7 +6086,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6235,7 +6098,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6248,7 +6111,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -6286,329 +6149,6 @@ func (x *BucketSketch) GetSketch() []byte {
 	return nil
 }
 
-// CompareLoadRequest concerns all label sets of a name, including their quarantined values.
-type CompareLoadRequest struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The span in Unix seconds, which is widened to whole buckets.
-	From int64 `protobuf:"zigzag64,2,opt,name=from,proto3" json:"from,omitempty"`
-	To   int64 `protobuf:"zigzag64,3,opt,name=to,proto3" json:"to,omitempty"`
-	// Without nodes, the response has only may_have_values.
-	Nodes []string `protobuf:"bytes,4,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	// The values of these nodes that are about to be ingested. The metric is ignored.
-	Added []*BucketSketch `protobuf:"bytes,5,rep,name=added,proto3" json:"added,omitempty"`
-	// Stored values that are certainly other ones, and are left out of the comparison.
-	Known []*BucketSketch `protobuf:"bytes,6,rep,name=known,proto3" json:"known,omitempty"`
-	// The metrics of the added values, each hashed like a series of PlanImportRequest with an empty node.
-	// They are also compared alone, because the other label sets can hide a repeat.
-	MetricHashes []uint64 `protobuf:"fixed64,7,rep,packed,name=metric_hashes,json=metricHashes,proto3" json:"metric_hashes,omitempty"`
-	// The labels that all those metrics have, hashed in the same way: each NAME, and NAME=VALUE for each
-	// of its values. A stored metric with another value is another series, and needs stronger evidence.
-	LabelHashes []uint64 `protobuf:"fixed64,8,rep,packed,name=label_hashes,json=labelHashes,proto3" json:"label_hashes,omitempty"`
-	// Allows the member to merge stored buckets up to this width, which is faster. If the added buckets
-	// are aligned to it, may_have_added and has_all_added stay the same. The other results may not.
-	MergeToS      uint32 `protobuf:"varint,9,opt,name=merge_to_s,json=mergeToS,proto3" json:"merge_to_s,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CompareLoadRequest) Reset() {
-	*x = CompareLoadRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CompareLoadRequest) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CompareLoadRequest) ProtoMessage() {}
-
-func (x *CompareLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CompareLoadRequest.ProtoReflect.Descriptor instead.
-func (*CompareLoadRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
-}
-
-func (x *CompareLoadRequest) GetName() string {
-	if x != nil {
-		return x.Name
-	}
-	return ""
-}
-
-func (x *CompareLoadRequest) GetFrom() int64 {
-	if x != nil {
-		return x.From
-	}
-	return 0
-}
-
-func (x *CompareLoadRequest) GetTo() int64 {
-	if x != nil {
-		return x.To
-	}
-	return 0
-}
-
-func (x *CompareLoadRequest) GetNodes() []string {
-	if x != nil {
-		return x.Nodes
-	}
-	return nil
-}
-
-func (x *CompareLoadRequest) GetAdded() []*BucketSketch {
-	if x != nil {
-		return x.Added
-	}
-	return nil
-}
-
-func (x *CompareLoadRequest) GetKnown() []*BucketSketch {
-	if x != nil {
-		return x.Known
-	}
-	return nil
-}
-
-func (x *CompareLoadRequest) GetMetricHashes() []uint64 {
-	if x != nil {
-		return x.MetricHashes
-	}
-	return nil
-}
-
-func (x *CompareLoadRequest) GetLabelHashes() []uint64 {
-	if x != nil {
-		return x.LabelHashes
-	}
-	return nil
-}
-
-func (x *CompareLoadRequest) GetMergeToS() uint32 {
-	if x != nil {
-		return x.MergeToS
-	}
-	return 0
-}
-
-type CompareLoadResponse struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// False if the name has no values in the span, on any node. Set only for a request without nodes.
-	MayHaveValues bool `protobuf:"varint,1,opt,name=may_have_values,json=mayHaveValues,proto3" json:"may_have_values,omitempty"`
-	// The time from the first to the last stored bucket of each node, in each half of the span. A gateway
-	// lists those of every cluster.
-	Stored []*NodeSpan `protobuf:"bytes,2,rep,name=stored,proto3" json:"stored,omitempty"`
-	// The number of buckets with added and stored values. Among them, the number in which neither side
-	// contains the other, and the number in which both are equal.
-	Shared     uint64 `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
-	Mismatched uint64 `protobuf:"varint,4,opt,name=mismatched,proto3" json:"mismatched,omitempty"`
-	Copies     uint64 `protobuf:"varint,5,opt,name=copies,proto3" json:"copies,omitempty"`
-	// The evidence for a repeat, as the binary logarithm of a likelihood ratio, and where it is strongest.
-	Bits uint32    `protobuf:"varint,6,opt,name=bits,proto3" json:"bits,omitempty"`
-	Run  *NodeSpan `protobuf:"bytes,7,opt,name=run,proto3" json:"run,omitempty"`
-	// Where buckets are alike.
-	Equal *NodeSpan `protobuf:"bytes,8,opt,name=equal,proto3" json:"equal,omitempty"`
-	// The evidence that both sides are the same wherever they meet, in the unit of bits.
-	Likeness int32 `protobuf:"zigzag32,9,opt,name=likeness,proto3" json:"likeness,omitempty"`
-	// A bucket in which one side takes over from the other, and which has too many values for that.
-	Seam *NodeSpan `protobuf:"bytes,10,opt,name=seam,proto3" json:"seam,omitempty"`
-	// Whether the metrics of the request have values in any bucket of the added ones, and whether they
-	// have all of those. A gateway answers for the cluster that receives its writes.
-	MayHaveAdded  bool `protobuf:"varint,11,opt,name=may_have_added,json=mayHaveAdded,proto3" json:"may_have_added,omitempty"`
-	HasAllAdded   bool `protobuf:"varint,12,opt,name=has_all_added,json=hasAllAdded,proto3" json:"has_all_added,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CompareLoadResponse) Reset() {
-	*x = CompareLoadResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CompareLoadResponse) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CompareLoadResponse) ProtoMessage() {}
-
-func (x *CompareLoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CompareLoadResponse.ProtoReflect.Descriptor instead.
-func (*CompareLoadResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
-}
-
-func (x *CompareLoadResponse) GetMayHaveValues() bool {
-	if x != nil {
-		return x.MayHaveValues
-	}
-	return false
-}
-
-func (x *CompareLoadResponse) GetStored() []*NodeSpan {
-	if x != nil {
-		return x.Stored
-	}
-	return nil
-}
-
-func (x *CompareLoadResponse) GetShared() uint64 {
-	if x != nil {
-		return x.Shared
-	}
-	return 0
-}
-
-func (x *CompareLoadResponse) GetMismatched() uint64 {
-	if x != nil {
-		return x.Mismatched
-	}
-	return 0
-}
-
-func (x *CompareLoadResponse) GetCopies() uint64 {
-	if x != nil {
-		return x.Copies
-	}
-	return 0
-}
-
-func (x *CompareLoadResponse) GetBits() uint32 {
-	if x != nil {
-		return x.Bits
-	}
-	return 0
-}
-
-func (x *CompareLoadResponse) GetRun() *NodeSpan {
-	if x != nil {
-		return x.Run
-	}
-	return nil
-}
-
-func (x *CompareLoadResponse) GetEqual() *NodeSpan {
-	if x != nil {
-		return x.Equal
-	}
-	return nil
-}
-
-func (x *CompareLoadResponse) GetLikeness() int32 {
-	if x != nil {
-		return x.Likeness
-	}
-	return 0
-}
-
-func (x *CompareLoadResponse) GetSeam() *NodeSpan {
-	if x != nil {
-		return x.Seam
-	}
-	return nil
-}
-
-func (x *CompareLoadResponse) GetMayHaveAdded() bool {
-	if x != nil {
-		return x.MayHaveAdded
-	}
-	return false
-}
-
-func (x *CompareLoadResponse) GetHasAllAdded() bool {
-	if x != nil {
-		return x.HasAllAdded
-	}
-	return false
-}
-
-// NodeSpan is a span on one node, in Unix seconds.
-type NodeSpan struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	From          int64                  `protobuf:"zigzag64,2,opt,name=from,proto3" json:"from,omitempty"`
-	To            int64                  `protobuf:"zigzag64,3,opt,name=to,proto3" json:"to,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *NodeSpan) Reset() {
-	*x = NodeSpan{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *NodeSpan) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*NodeSpan) ProtoMessage() {}
-
-func (x *NodeSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use NodeSpan.ProtoReflect.Descriptor instead.
-func (*NodeSpan) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
-}
-
-func (x *NodeSpan) GetNode() string {
-	if x != nil {
-		return x.Node
-	}
-	return ""
-}
-
-func (x *NodeSpan) GetFrom() int64 {
-	if x != nil {
-		return x.From
-	}
-	return 0
-}
-
-func (x *NodeSpan) GetTo() int64 {
-	if x != nil {
-		return x.To
-	}
-	return 0
-}
-
 // DeleteRequest selects the values to delete. Without any time field, it covers all time. Without
 // nodes and times it deletes the whole metric, which must be confirmed with whole_metric.
 type DeleteRequest struct {
@@ -6642,7 +6182,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6654,7 +6194,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6667,7 +6207,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -6769,7 +6309,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6781,7 +6321,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6794,7 +6334,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -6879,7 +6419,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6891,7 +6431,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6904,7 +6444,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -6956,7 +6496,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6968,7 +6508,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6981,7 +6521,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -7089,7 +6629,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7101,7 +6641,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7114,7 +6654,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -7198,7 +6738,7 @@ type PlanRemovalRequest struct {
 
 func (x *PlanRemovalRequest) Reset() {
 	*x = PlanRemovalRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7210,7 +6750,7 @@ func (x *PlanRemovalRequest) String() string {
 func (*PlanRemovalRequest) ProtoMessage() {}
 
 func (x *PlanRemovalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7223,7 +6763,7 @@ func (x *PlanRemovalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRemovalRequest.ProtoReflect.Descriptor instead.
 func (*PlanRemovalRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *PlanRemovalRequest) GetRequest() *QuarantineRequest {
@@ -7256,7 +6796,7 @@ type PlanRemovalResponse struct {
 
 func (x *PlanRemovalResponse) Reset() {
 	*x = PlanRemovalResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7268,7 +6808,7 @@ func (x *PlanRemovalResponse) String() string {
 func (*PlanRemovalResponse) ProtoMessage() {}
 
 func (x *PlanRemovalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7281,7 +6821,7 @@ func (x *PlanRemovalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRemovalResponse.ProtoReflect.Descriptor instead.
 func (*PlanRemovalResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *PlanRemovalResponse) GetFrom() *timestamppb.Timestamp {
@@ -7323,7 +6863,7 @@ type ReleasedSeries struct {
 
 func (x *ReleasedSeries) Reset() {
 	*x = ReleasedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7335,7 +6875,7 @@ func (x *ReleasedSeries) String() string {
 func (*ReleasedSeries) ProtoMessage() {}
 
 func (x *ReleasedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7348,7 +6888,7 @@ func (x *ReleasedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasedSeries.ProtoReflect.Descriptor instead.
 func (*ReleasedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ReleasedSeries) GetMetric() string {
@@ -7378,7 +6918,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7390,7 +6930,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7403,7 +6943,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -7440,7 +6980,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7452,7 +6992,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7465,7 +7005,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -7518,7 +7058,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7530,7 +7070,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7543,7 +7083,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -7666,7 +7206,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7678,7 +7218,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7691,7 +7231,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -7863,7 +7403,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7875,7 +7415,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7888,7 +7428,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -8070,7 +7610,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8082,7 +7622,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8095,7 +7635,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *Outlier) GetNode() string {
@@ -8171,7 +7711,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8183,7 +7723,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8196,7 +7736,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -8272,7 +7812,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8284,7 +7824,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8297,7 +7837,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -8498,7 +8038,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8510,7 +8050,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8523,7 +8063,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -8682,7 +8222,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8694,7 +8234,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8707,7 +8247,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -8782,7 +8322,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8794,7 +8334,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8807,7 +8347,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -8888,7 +8428,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8900,7 +8440,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8913,7 +8453,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -8998,7 +8538,7 @@ type Replacement struct {
 
 func (x *Replacement) Reset() {
 	*x = Replacement{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9010,7 +8550,7 @@ func (x *Replacement) String() string {
 func (*Replacement) ProtoMessage() {}
 
 func (x *Replacement) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9023,7 +8563,7 @@ func (x *Replacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replacement.ProtoReflect.Descriptor instead.
 func (*Replacement) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Replacement) GetLabel() string {
@@ -9086,7 +8626,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9098,7 +8638,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9111,7 +8651,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -9139,7 +8679,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9151,7 +8691,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9164,7 +8704,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -9194,7 +8734,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9206,7 +8746,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9219,7 +8759,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -9254,7 +8794,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9266,7 +8806,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9279,7 +8819,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -9363,7 +8903,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9375,7 +8915,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9388,7 +8928,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -9639,7 +9179,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9651,7 +9191,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9664,7 +9204,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -9694,7 +9234,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9706,7 +9246,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9719,7 +9259,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -9772,7 +9312,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9784,7 +9324,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9797,7 +9337,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 type SharedSeriesResponse struct {
@@ -9814,7 +9354,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9826,7 +9366,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9839,7 +9379,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -9875,7 +9415,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9887,7 +9427,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9900,7 +9440,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -9937,7 +9477,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9949,7 +9489,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9962,7 +9502,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9999,7 +9539,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10011,7 +9551,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10024,7 +9564,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -10060,7 +9600,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10072,7 +9612,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10085,7 +9625,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -10115,7 +9655,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10127,7 +9667,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10140,7 +9680,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Limit) GetName() string {
@@ -10176,7 +9716,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10188,7 +9728,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10201,7 +9741,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Tier) GetWidth() string {
@@ -10246,7 +9786,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10258,7 +9798,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10271,7 +9811,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Member) GetId() string {
@@ -10366,7 +9906,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10378,7 +9918,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10391,7 +9931,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -10463,7 +10003,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10475,7 +10015,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10488,7 +10028,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -10528,7 +10068,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10540,7 +10080,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10553,7 +10093,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -10571,7 +10111,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10583,7 +10123,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10596,7 +10136,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 type TransferRequest struct {
@@ -10609,7 +10149,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10621,7 +10161,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10634,7 +10174,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -10653,7 +10193,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10665,7 +10205,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10678,7 +10218,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -10696,7 +10236,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10708,7 +10248,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10721,7 +10261,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 type TokensResponse struct {
@@ -10734,7 +10274,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10746,7 +10286,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10759,7 +10299,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -10792,7 +10332,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10804,7 +10344,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10817,7 +10357,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Token) GetName() string {
@@ -10885,7 +10425,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10897,7 +10437,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10910,7 +10450,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -10952,7 +10492,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10964,7 +10504,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10977,7 +10517,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -11002,7 +10542,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11014,7 +10554,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11027,7 +10567,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 type PeerExportRequest struct {
@@ -11047,7 +10587,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11059,7 +10599,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11072,7 +10612,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -11123,7 +10663,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11135,7 +10675,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11148,7 +10688,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -11179,7 +10719,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11191,7 +10731,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11204,7 +10744,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -11245,7 +10785,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11257,7 +10797,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11270,7 +10810,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -11295,7 +10835,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11307,7 +10847,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11320,7 +10860,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 type RetentionRequest struct {
@@ -11334,7 +10874,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11346,7 +10886,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11359,7 +10899,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -11379,7 +10919,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11391,7 +10931,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11404,7 +10944,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -11424,7 +10964,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11436,7 +10976,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11449,7 +10989,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -11473,7 +11013,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11485,7 +11025,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11498,7 +11038,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -11525,7 +11065,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11537,7 +11077,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11550,7 +11090,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -11569,7 +11109,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11581,7 +11121,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11594,7 +11134,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -11618,7 +11158,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11630,7 +11170,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11643,7 +11183,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -11684,7 +11224,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11696,7 +11236,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11709,7 +11249,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *NameRetention) GetName() string {
@@ -11768,7 +11308,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11780,7 +11320,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11793,7 +11333,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -11867,7 +11407,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11879,7 +11419,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11892,7 +11432,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 type ClockResponse struct {
@@ -11914,7 +11454,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11926,7 +11466,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11939,7 +11479,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11985,7 +11525,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11997,7 +11537,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12010,7 +11550,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 type SetClockRequest struct {
@@ -12023,7 +11563,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12035,7 +11575,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12048,7 +11588,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -12066,7 +11606,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12078,7 +11618,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12091,7 +11631,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 type VerifyResponse struct {
@@ -12106,7 +11646,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12118,7 +11658,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12131,7 +11671,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -12157,7 +11697,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12169,7 +11709,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12182,7 +11722,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -12207,7 +11747,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12219,7 +11759,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12232,7 +11772,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -12295,7 +11835,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12307,7 +11847,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12320,7 +11860,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -12433,7 +11973,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12445,7 +11985,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12458,7 +11998,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -12493,7 +12033,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12505,7 +12045,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12518,7 +12058,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -12564,7 +12104,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12576,7 +12116,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12589,7 +12129,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -12709,7 +12249,7 @@ type Erasure struct {
 
 func (x *Erasure) Reset() {
 	*x = Erasure{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12721,7 +12261,7 @@ func (x *Erasure) String() string {
 func (*Erasure) ProtoMessage() {}
 
 func (x *Erasure) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12734,7 +12274,7 @@ func (x *Erasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Erasure.ProtoReflect.Descriptor instead.
 func (*Erasure) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *Erasure) GetLabelSets() uint64 {
@@ -12790,7 +12330,7 @@ type EraseNamesRequest struct {
 
 func (x *EraseNamesRequest) Reset() {
 	*x = EraseNamesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12802,7 +12342,7 @@ func (x *EraseNamesRequest) String() string {
 func (*EraseNamesRequest) ProtoMessage() {}
 
 func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12815,7 +12355,7 @@ func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesRequest.ProtoReflect.Descriptor instead.
 func (*EraseNamesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *EraseNamesRequest) GetClusterId() string {
@@ -12844,7 +12384,7 @@ type EraseNamesResponse struct {
 
 func (x *EraseNamesResponse) Reset() {
 	*x = EraseNamesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12856,7 +12396,7 @@ func (x *EraseNamesResponse) String() string {
 func (*EraseNamesResponse) ProtoMessage() {}
 
 func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12869,7 +12409,7 @@ func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesResponse.ProtoReflect.Descriptor instead.
 func (*EraseNamesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *EraseNamesResponse) GetErasure() *Erasure {
@@ -12896,7 +12436,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12908,7 +12448,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12921,7 +12461,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -12944,7 +12484,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12956,7 +12496,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12969,7 +12509,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -13010,7 +12550,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13022,7 +12562,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13035,7 +12575,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *BackupHead) GetId() string {
@@ -13083,7 +12623,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13095,7 +12635,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13108,7 +12648,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -13134,7 +12674,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13146,7 +12686,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13159,7 +12699,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -13203,7 +12743,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13215,7 +12755,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13228,7 +12768,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -13293,7 +12833,7 @@ type LimitUsage struct {
 
 func (x *LimitUsage) Reset() {
 	*x = LimitUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13305,7 +12845,7 @@ func (x *LimitUsage) String() string {
 func (*LimitUsage) ProtoMessage() {}
 
 func (x *LimitUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13318,7 +12858,7 @@ func (x *LimitUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitUsage.ProtoReflect.Descriptor instead.
 func (*LimitUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *LimitUsage) GetName() string {
@@ -13395,7 +12935,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13407,7 +12947,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13420,7 +12960,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *NameUsage) GetName() string {
@@ -13519,7 +13059,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13531,7 +13071,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13544,7 +13084,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -13632,7 +13172,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13644,7 +13184,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13657,7 +13197,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -13763,7 +13303,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13775,7 +13315,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13788,7 +13328,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -13911,7 +13451,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13923,7 +13463,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13936,7 +13476,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -13984,7 +13524,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13996,7 +13536,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14009,7 +13549,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -14055,7 +13595,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14067,7 +13607,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14080,7 +13620,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -14212,7 +13752,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14224,7 +13764,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14237,7 +13777,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -14368,7 +13908,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14380,7 +13920,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14393,7 +13933,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -14458,7 +13998,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14470,7 +14010,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14483,7 +14023,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -14522,7 +14062,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14534,7 +14074,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14547,7 +14087,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -14612,7 +14152,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14624,7 +14164,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14637,7 +14177,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -14761,7 +14301,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14773,7 +14313,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14786,7 +14326,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -14810,7 +14350,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14822,7 +14362,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14835,7 +14375,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -14898,7 +14438,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14910,7 +14450,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14923,7 +14463,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -15012,7 +14552,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15024,7 +14564,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15037,7 +14577,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *Hint) GetGiven() string {
@@ -15157,7 +14697,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15169,7 +14709,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15182,7 +14722,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -15223,7 +14763,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15235,7 +14775,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15248,7 +14788,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -15289,7 +14829,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15301,7 +14841,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15314,7 +14854,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15386,7 +14926,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15398,7 +14938,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15411,7 +14951,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -15543,7 +15083,7 @@ type NodeOutcome struct {
 
 func (x *NodeOutcome) Reset() {
 	*x = NodeOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15555,7 +15095,7 @@ func (x *NodeOutcome) String() string {
 func (*NodeOutcome) ProtoMessage() {}
 
 func (x *NodeOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15568,7 +15108,7 @@ func (x *NodeOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeOutcome.ProtoReflect.Descriptor instead.
 func (*NodeOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *NodeOutcome) GetNode() string {
@@ -15634,7 +15174,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15646,7 +15186,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15659,7 +15199,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *SendersMember) GetId() string {
@@ -15692,7 +15232,7 @@ type PeerStreamUsageRequest struct {
 
 func (x *PeerStreamUsageRequest) Reset() {
 	*x = PeerStreamUsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15704,7 +15244,7 @@ func (x *PeerStreamUsageRequest) String() string {
 func (*PeerStreamUsageRequest) ProtoMessage() {}
 
 func (x *PeerStreamUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15717,7 +15257,7 @@ func (x *PeerStreamUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerStreamUsageRequest.ProtoReflect.Descriptor instead.
 func (*PeerStreamUsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *PeerStreamUsageRequest) GetClusterId() string {
@@ -15738,7 +15278,7 @@ type PeerStreamUsageResponse struct {
 
 func (x *PeerStreamUsageResponse) Reset() {
 	*x = PeerStreamUsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15750,7 +15290,7 @@ func (x *PeerStreamUsageResponse) String() string {
 func (*PeerStreamUsageResponse) ProtoMessage() {}
 
 func (x *PeerStreamUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15763,7 +15303,7 @@ func (x *PeerStreamUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerStreamUsageResponse.ProtoReflect.Descriptor instead.
 func (*PeerStreamUsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *PeerStreamUsageResponse) GetStreamsByName() map[string]uint64 {
@@ -15795,7 +15335,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15807,7 +15347,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15820,7 +15360,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -15861,7 +15401,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15873,7 +15413,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15886,7 +15426,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15936,7 +15476,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15948,7 +15488,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15961,7 +15501,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -16091,7 +15631,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16103,7 +15643,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16116,7 +15656,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{189}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -16253,7 +15793,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16265,7 +15805,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16278,7 +15818,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{190}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *Disruption) GetName() string {
@@ -16372,7 +15912,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16384,7 +15924,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16397,7 +15937,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{191}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -16462,7 +16002,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16474,7 +16014,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16487,7 +16027,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{192}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *MetricChange) GetName() string {
@@ -16602,7 +16142,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[193]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16614,7 +16154,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[193]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16627,7 +16167,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{193}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -16669,7 +16209,7 @@ var File_dmt_v1_tracker_proto protoreflect.FileDescriptor
 
 const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
-	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\x01\n" +
+	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x13dmt/v1/ledger.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\x01\n" +
 	"\rIngestRequest\x12'\n" +
 	"\abatches\x18\x01 \x03(\v2\r.dmt.v1.BatchR\abatches\x12)\n" +
 	"\x05clock\x18\x02 \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\x12*\n" +
@@ -16744,24 +16284,15 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\aRefusal\x12\x14\n" +
 	"\x05entry\x18\x01 \x01(\rR\x05entry\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
-	"\amessage\x18\x03 \x01(\tR\amessage\"^\n" +
+	"\amessage\x18\x03 \x01(\tR\amessage\"4\n" +
 	"\x0eSettledRequest\x12\x1c\n" +
-	"\tproducers\x18\x01 \x03(\fR\tproducers\x12.\n" +
-	"\x06filter\x18\x02 \x01(\v2\x16.dmt.v1.ProducerFilterR\x06filter\"<\n" +
-	"\x0eProducerFilter\x12\x12\n" +
-	"\x04bits\x18\x01 \x01(\fR\x04bits\x12\x16\n" +
-	"\x06hashes\x18\x02 \x01(\rR\x06hashes\"g\n" +
-	"\x0fProducerMatches\x12\"\n" +
-	"\ffingerprints\x18\x01 \x03(\aR\ffingerprints\x12\x1a\n" +
-	"\bcomplete\x18\x02 \x01(\bR\bcomplete\x12\x14\n" +
-	"\x05total\x18\x03 \x01(\x04R\x05total\"\xda\x01\n" +
+	"\tproducers\x18\x01 \x03(\fR\tproducersJ\x04\b\x02\x10\x03\"\xad\x01\n" +
 	"\x0fSettledResponse\x125\n" +
 	"\tproducers\x18\x01 \x03(\v2\x17.dmt.v1.SettledProducerR\tproducers\x12#\n" +
 	"\rapplied_index\x18\x02 \x01(\x04R\fappliedIndex\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x03 \x01(\tR\tclusterId\x12\x19\n" +
-	"\bclock_ms\x18\x04 \x01(\x03R\aclockMs\x121\n" +
-	"\amatches\x18\x05 \x01(\v2\x17.dmt.v1.ProducerMatchesR\amatches\"m\n" +
+	"\bclock_ms\x18\x04 \x01(\x03R\aclockMsJ\x04\b\x05\x10\x06\"m\n" +
 	"\x0fSettledProducer\x12\x1a\n" +
 	"\bproducer\x18\x01 \x01(\fR\bproducer\x12\x10\n" +
 	"\x03low\x18\x02 \x01(\x04R\x03low\x12\x14\n" +
@@ -17248,38 +16779,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x12R\x05start\x12\x17\n" +
 	"\awidth_s\x18\x04 \x01(\rR\x06widthS\x12\x16\n" +
-	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xa0\x02\n" +
-	"\x12CompareLoadRequest\x12\x12\n" +
-	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\x12R\x02to\x12\x14\n" +
-	"\x05nodes\x18\x04 \x03(\tR\x05nodes\x12*\n" +
-	"\x05added\x18\x05 \x03(\v2\x14.dmt.v1.BucketSketchR\x05added\x12*\n" +
-	"\x05known\x18\x06 \x03(\v2\x14.dmt.v1.BucketSketchR\x05known\x12#\n" +
-	"\rmetric_hashes\x18\a \x03(\x06R\fmetricHashes\x12!\n" +
-	"\flabel_hashes\x18\b \x03(\x06R\vlabelHashes\x12\x1c\n" +
-	"\n" +
-	"merge_to_s\x18\t \x01(\rR\bmergeToS\"\xa3\x03\n" +
-	"\x13CompareLoadResponse\x12&\n" +
-	"\x0fmay_have_values\x18\x01 \x01(\bR\rmayHaveValues\x12(\n" +
-	"\x06stored\x18\x02 \x03(\v2\x10.dmt.v1.NodeSpanR\x06stored\x12\x16\n" +
-	"\x06shared\x18\x03 \x01(\x04R\x06shared\x12\x1e\n" +
-	"\n" +
-	"mismatched\x18\x04 \x01(\x04R\n" +
-	"mismatched\x12\x16\n" +
-	"\x06copies\x18\x05 \x01(\x04R\x06copies\x12\x12\n" +
-	"\x04bits\x18\x06 \x01(\rR\x04bits\x12\"\n" +
-	"\x03run\x18\a \x01(\v2\x10.dmt.v1.NodeSpanR\x03run\x12&\n" +
-	"\x05equal\x18\b \x01(\v2\x10.dmt.v1.NodeSpanR\x05equal\x12\x1a\n" +
-	"\blikeness\x18\t \x01(\x11R\blikeness\x12$\n" +
-	"\x04seam\x18\n" +
-	" \x01(\v2\x10.dmt.v1.NodeSpanR\x04seam\x12$\n" +
-	"\x0emay_have_added\x18\v \x01(\bR\fmayHaveAdded\x12\"\n" +
-	"\rhas_all_added\x18\f \x01(\bR\vhasAllAdded\"B\n" +
-	"\bNodeSpan\x12\x12\n" +
-	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\x12R\x02to\"\xb1\x02\n" +
+	"\x06sketch\x18\x05 \x01(\fR\x06sketch\"\xb1\x02\n" +
 	"\rDeleteRequest\x12\x16\n" +
 	"\x06metric\x18\x01 \x01(\tR\x06metric\x12\x14\n" +
 	"\x05nodes\x18\x02 \x03(\tR\x05nodes\x12\x12\n" +
@@ -18246,7 +17746,7 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x02to\x18\x02 \x01(\v2\x1a.google.protobuf.TimestampR\x02to\x12\x14\n" +
 	"\x05count\x18\x03 \x01(\x04R\x05count\x120\n" +
 	"\x06median\x18\x04 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x06median\x12*\n" +
-	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\xae\x16\n" +
+	"\x03p99\x18\x05 \x01(\v2\x18.dmt.v1.QuantileEstimateR\x03p992\xed\x16\n" +
 	"\aTracker\x127\n" +
 	"\x06Ingest\x12\x15.dmt.v1.IngestRequest\x1a\x16.dmt.v1.IngestResponse\x12@\n" +
 	"\tAddValues\x12\x18.dmt.v1.AddValuesRequest\x1a\x19.dmt.v1.AddValuesResponse\x129\n" +
@@ -18265,8 +17765,10 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\vPlanRemoval\x12\x1a.dmt.v1.PlanRemovalRequest\x1a\x1b.dmt.v1.PlanRemovalResponse\"\x03\x90\x02\x01\x12K\n" +
 	"\vQuarantines\x12\x1a.dmt.v1.QuarantinesRequest\x1a\x1b.dmt.v1.QuarantinesResponse\"\x03\x90\x02\x01\x12?\n" +
 	"\aSenders\x12\x16.dmt.v1.SendersRequest\x1a\x17.dmt.v1.SendersResponse\"\x03\x90\x02\x01\x12?\n" +
-	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12F\n" +
-	"\vCompareLoad\x12\x1a.dmt.v1.CompareLoadRequest\x1a\x1b.dmt.v1.CompareLoadResponse\x12L\n" +
+	"\aSettled\x12\x16.dmt.v1.SettledRequest\x1a\x17.dmt.v1.SettledResponse\"\x03\x90\x02\x01\x12@\n" +
+	"\tReadLoads\x12\x18.dmt.v1.ReadLoadsRequest\x1a\x19.dmt.v1.ReadLoadsResponse\x12C\n" +
+	"\n" +
+	"WriteLoads\x12\x19.dmt.v1.WriteLoadsRequest\x1a\x1a.dmt.v1.WriteLoadsResponse\x12L\n" +
 	"\rHandInStreams\x12\x1c.dmt.v1.HandInStreamsRequest\x1a\x1d.dmt.v1.HandInStreamsResponse\x12C\n" +
 	"\n" +
 	"PlanImport\x12\x19.dmt.v1.PlanImportRequest\x1a\x1a.dmt.v1.PlanImportResponse\x127\n" +
@@ -18323,7 +17825,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 203)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 198)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -18340,199 +17842,198 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*BatchResult)(nil),             // 12: dmt.v1.BatchResult
 	(*Refusal)(nil),                 // 13: dmt.v1.Refusal
 	(*SettledRequest)(nil),          // 14: dmt.v1.SettledRequest
-	(*ProducerFilter)(nil),          // 15: dmt.v1.ProducerFilter
-	(*ProducerMatches)(nil),         // 16: dmt.v1.ProducerMatches
-	(*SettledResponse)(nil),         // 17: dmt.v1.SettledResponse
-	(*SettledProducer)(nil),         // 18: dmt.v1.SettledProducer
-	(*HandInStreamsRequest)(nil),    // 19: dmt.v1.HandInStreamsRequest
-	(*SalvagedStream)(nil),          // 20: dmt.v1.SalvagedStream
-	(*HandInStreamsResponse)(nil),   // 21: dmt.v1.HandInStreamsResponse
-	(*StreamMemory)(nil),            // 22: dmt.v1.StreamMemory
-	(*AddValuesRequest)(nil),        // 23: dmt.v1.AddValuesRequest
-	(*AddValuesResponse)(nil),       // 24: dmt.v1.AddValuesResponse
-	(*PlanImportRequest)(nil),       // 25: dmt.v1.PlanImportRequest
-	(*SourceSeries)(nil),            // 26: dmt.v1.SourceSeries
-	(*StoredRun)(nil),               // 27: dmt.v1.StoredRun
-	(*ImportSpan)(nil),              // 28: dmt.v1.ImportSpan
-	(*ImportLayout)(nil),            // 29: dmt.v1.ImportLayout
-	(*ImportSeries)(nil),            // 30: dmt.v1.ImportSeries
-	(*PlanImportResponse)(nil),      // 31: dmt.v1.PlanImportResponse
-	(*ImportRequest)(nil),           // 32: dmt.v1.ImportRequest
-	(*ImportResponse)(nil),          // 33: dmt.v1.ImportResponse
-	(*ImportOutcome)(nil),           // 34: dmt.v1.ImportOutcome
-	(*ImportLoadRequest)(nil),       // 35: dmt.v1.ImportLoadRequest
-	(*ImportLoadResponse)(nil),      // 36: dmt.v1.ImportLoadResponse
-	(*QueryRequest)(nil),            // 37: dmt.v1.QueryRequest
-	(*ResultSeries)(nil),            // 38: dmt.v1.ResultSeries
-	(*QueryResponse)(nil),           // 39: dmt.v1.QueryResponse
-	(*Calendar)(nil),                // 40: dmt.v1.Calendar
-	(*NodeMatches)(nil),             // 41: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 42: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 43: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 44: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 45: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 46: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 47: dmt.v1.Completeness
-	(*ReplacedNodes)(nil),           // 48: dmt.v1.ReplacedNodes
-	(*MissingNode)(nil),             // 49: dmt.v1.MissingNode
-	(*Result)(nil),                  // 50: dmt.v1.Result
-	(*Extremes)(nil),                // 51: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 52: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 53: dmt.v1.Resolution
-	(*Votes)(nil),                   // 54: dmt.v1.Votes
-	(*Shape)(nil),                   // 55: dmt.v1.Shape
-	(*RangeCount)(nil),              // 56: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 57: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 58: dmt.v1.Histogram
-	(*BinCount)(nil),                // 59: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 60: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 61: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 62: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 63: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 64: dmt.v1.MetricsResponse
-	(*LabelNames)(nil),              // 65: dmt.v1.LabelNames
-	(*LabelSetMatch)(nil),           // 66: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 67: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 68: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 69: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 70: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 71: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 72: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 73: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 74: dmt.v1.BucketSketch
-	(*CompareLoadRequest)(nil),      // 75: dmt.v1.CompareLoadRequest
-	(*CompareLoadResponse)(nil),     // 76: dmt.v1.CompareLoadResponse
-	(*NodeSpan)(nil),                // 77: dmt.v1.NodeSpan
-	(*DeleteRequest)(nil),           // 78: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 79: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 80: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 81: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 82: dmt.v1.QuarantineResponse
-	(*PlanRemovalRequest)(nil),      // 83: dmt.v1.PlanRemovalRequest
-	(*PlanRemovalResponse)(nil),     // 84: dmt.v1.PlanRemovalResponse
-	(*ReleasedSeries)(nil),          // 85: dmt.v1.ReleasedSeries
-	(*QuarantinesRequest)(nil),      // 86: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 87: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 88: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 89: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 90: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 91: dmt.v1.Outlier
-	(*Interval)(nil),                // 92: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 93: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 94: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 95: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 96: dmt.v1.Cause
-	(*Mover)(nil),                   // 97: dmt.v1.Mover
-	(*Replacement)(nil),             // 98: dmt.v1.Replacement
-	(*QuantileChange)(nil),          // 99: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 100: dmt.v1.Comparison
-	(*Portion)(nil),                 // 101: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 102: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 103: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 104: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 105: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 106: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 107: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 108: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 109: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 110: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 111: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 112: dmt.v1.Limit
-	(*Tier)(nil),                    // 113: dmt.v1.Tier
-	(*Member)(nil),                  // 114: dmt.v1.Member
-	(*JoinRequest)(nil),             // 115: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 116: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 117: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 118: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 119: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 120: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 121: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 122: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 123: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 124: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 125: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 126: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 127: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 128: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 129: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 130: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 131: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 132: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 133: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 134: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 135: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 136: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 137: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 138: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 139: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 140: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 141: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 142: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 143: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 144: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 145: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 146: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 147: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 148: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 149: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 150: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 151: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 152: dmt.v1.CompactResponse
-	(*Erasure)(nil),                 // 153: dmt.v1.Erasure
-	(*EraseNamesRequest)(nil),       // 154: dmt.v1.EraseNamesRequest
-	(*EraseNamesResponse)(nil),      // 155: dmt.v1.EraseNamesResponse
-	(*BackupRequest)(nil),           // 156: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 157: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 158: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 159: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 160: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 161: dmt.v1.UsageResponse
-	(*LimitUsage)(nil),              // 162: dmt.v1.LimitUsage
-	(*NameUsage)(nil),               // 163: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 164: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 165: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 166: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 167: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 168: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 169: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 170: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 171: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 172: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 173: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 174: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 175: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 176: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 177: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 178: dmt.v1.Hint
-	(*HintCondition)(nil),           // 179: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 180: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 181: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 182: dmt.v1.SenderOutcome
-	(*NodeOutcome)(nil),             // 183: dmt.v1.NodeOutcome
-	(*SendersMember)(nil),           // 184: dmt.v1.SendersMember
-	(*PeerStreamUsageRequest)(nil),  // 185: dmt.v1.PeerStreamUsageRequest
-	(*PeerStreamUsageResponse)(nil), // 186: dmt.v1.PeerStreamUsageResponse
-	(*PeerSendersRequest)(nil),      // 187: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 188: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 189: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 190: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 191: dmt.v1.Disruption
-	(*Requests)(nil),                // 192: dmt.v1.Requests
-	(*MetricChange)(nil),            // 193: dmt.v1.MetricChange
-	(*Period)(nil),                  // 194: dmt.v1.Period
-	nil,                             // 195: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 196: dmt.v1.Cause.LabelsEntry
-	nil,                             // 197: dmt.v1.Cause.AliasesEntry
-	nil,                             // 198: dmt.v1.Mover.LabelsEntry
-	nil,                             // 199: dmt.v1.Mover.AliasesEntry
-	nil,                             // 200: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 201: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 202: dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
-	nil,                             // 203: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 204: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 205: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 206: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 207: google.protobuf.Struct
+	(*SettledResponse)(nil),         // 15: dmt.v1.SettledResponse
+	(*SettledProducer)(nil),         // 16: dmt.v1.SettledProducer
+	(*HandInStreamsRequest)(nil),    // 17: dmt.v1.HandInStreamsRequest
+	(*SalvagedStream)(nil),          // 18: dmt.v1.SalvagedStream
+	(*HandInStreamsResponse)(nil),   // 19: dmt.v1.HandInStreamsResponse
+	(*StreamMemory)(nil),            // 20: dmt.v1.StreamMemory
+	(*AddValuesRequest)(nil),        // 21: dmt.v1.AddValuesRequest
+	(*AddValuesResponse)(nil),       // 22: dmt.v1.AddValuesResponse
+	(*PlanImportRequest)(nil),       // 23: dmt.v1.PlanImportRequest
+	(*SourceSeries)(nil),            // 24: dmt.v1.SourceSeries
+	(*StoredRun)(nil),               // 25: dmt.v1.StoredRun
+	(*ImportSpan)(nil),              // 26: dmt.v1.ImportSpan
+	(*ImportLayout)(nil),            // 27: dmt.v1.ImportLayout
+	(*ImportSeries)(nil),            // 28: dmt.v1.ImportSeries
+	(*PlanImportResponse)(nil),      // 29: dmt.v1.PlanImportResponse
+	(*ImportRequest)(nil),           // 30: dmt.v1.ImportRequest
+	(*ImportResponse)(nil),          // 31: dmt.v1.ImportResponse
+	(*ImportOutcome)(nil),           // 32: dmt.v1.ImportOutcome
+	(*ImportLoadRequest)(nil),       // 33: dmt.v1.ImportLoadRequest
+	(*ImportLoadResponse)(nil),      // 34: dmt.v1.ImportLoadResponse
+	(*QueryRequest)(nil),            // 35: dmt.v1.QueryRequest
+	(*ResultSeries)(nil),            // 36: dmt.v1.ResultSeries
+	(*QueryResponse)(nil),           // 37: dmt.v1.QueryResponse
+	(*Calendar)(nil),                // 38: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 39: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 40: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 41: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 42: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 43: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 44: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 45: dmt.v1.Completeness
+	(*ReplacedNodes)(nil),           // 46: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 47: dmt.v1.MissingNode
+	(*Result)(nil),                  // 48: dmt.v1.Result
+	(*Extremes)(nil),                // 49: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 50: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 51: dmt.v1.Resolution
+	(*Votes)(nil),                   // 52: dmt.v1.Votes
+	(*Shape)(nil),                   // 53: dmt.v1.Shape
+	(*RangeCount)(nil),              // 54: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 55: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 56: dmt.v1.Histogram
+	(*BinCount)(nil),                // 57: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 58: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 59: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 60: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 61: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 62: dmt.v1.MetricsResponse
+	(*LabelNames)(nil),              // 63: dmt.v1.LabelNames
+	(*LabelSetMatch)(nil),           // 64: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 65: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 66: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 67: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 68: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 69: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 70: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 71: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 72: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 73: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 74: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 75: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 76: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 77: dmt.v1.QuarantineResponse
+	(*PlanRemovalRequest)(nil),      // 78: dmt.v1.PlanRemovalRequest
+	(*PlanRemovalResponse)(nil),     // 79: dmt.v1.PlanRemovalResponse
+	(*ReleasedSeries)(nil),          // 80: dmt.v1.ReleasedSeries
+	(*QuarantinesRequest)(nil),      // 81: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 82: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 83: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 84: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 85: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 86: dmt.v1.Outlier
+	(*Interval)(nil),                // 87: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 88: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 89: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 90: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 91: dmt.v1.Cause
+	(*Mover)(nil),                   // 92: dmt.v1.Mover
+	(*Replacement)(nil),             // 93: dmt.v1.Replacement
+	(*QuantileChange)(nil),          // 94: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 95: dmt.v1.Comparison
+	(*Portion)(nil),                 // 96: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 97: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 98: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 99: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 100: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 101: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 102: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 103: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 104: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 105: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 106: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 107: dmt.v1.Limit
+	(*Tier)(nil),                    // 108: dmt.v1.Tier
+	(*Member)(nil),                  // 109: dmt.v1.Member
+	(*JoinRequest)(nil),             // 110: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 111: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 112: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 113: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 114: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 115: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 116: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 117: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 118: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 119: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 120: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 121: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 122: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 123: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 124: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 125: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 126: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 127: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 128: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 129: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 130: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 131: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 132: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 133: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 134: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 135: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 136: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 137: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 138: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 139: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 140: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 141: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 142: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 143: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 144: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 145: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 146: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 147: dmt.v1.CompactResponse
+	(*Erasure)(nil),                 // 148: dmt.v1.Erasure
+	(*EraseNamesRequest)(nil),       // 149: dmt.v1.EraseNamesRequest
+	(*EraseNamesResponse)(nil),      // 150: dmt.v1.EraseNamesResponse
+	(*BackupRequest)(nil),           // 151: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 152: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 153: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 154: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 155: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 156: dmt.v1.UsageResponse
+	(*LimitUsage)(nil),              // 157: dmt.v1.LimitUsage
+	(*NameUsage)(nil),               // 158: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 159: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 160: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 161: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 162: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 163: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 164: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 165: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 166: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 167: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 168: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 169: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 170: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 171: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 172: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 173: dmt.v1.Hint
+	(*HintCondition)(nil),           // 174: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 175: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 176: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 177: dmt.v1.SenderOutcome
+	(*NodeOutcome)(nil),             // 178: dmt.v1.NodeOutcome
+	(*SendersMember)(nil),           // 179: dmt.v1.SendersMember
+	(*PeerStreamUsageRequest)(nil),  // 180: dmt.v1.PeerStreamUsageRequest
+	(*PeerStreamUsageResponse)(nil), // 181: dmt.v1.PeerStreamUsageResponse
+	(*PeerSendersRequest)(nil),      // 182: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 183: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 184: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 185: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 186: dmt.v1.Disruption
+	(*Requests)(nil),                // 187: dmt.v1.Requests
+	(*MetricChange)(nil),            // 188: dmt.v1.MetricChange
+	(*Period)(nil),                  // 189: dmt.v1.Period
+	nil,                             // 190: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 191: dmt.v1.Cause.LabelsEntry
+	nil,                             // 192: dmt.v1.Cause.AliasesEntry
+	nil,                             // 193: dmt.v1.Mover.LabelsEntry
+	nil,                             // 194: dmt.v1.Mover.AliasesEntry
+	nil,                             // 195: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 196: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 197: dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	nil,                             // 198: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 199: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 200: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 201: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 202: google.protobuf.Struct
+	(*ReadLoadsRequest)(nil),        // 203: dmt.v1.ReadLoadsRequest
+	(*WriteLoadsRequest)(nil),       // 204: dmt.v1.WriteLoadsRequest
+	(*ReadLoadsResponse)(nil),       // 205: dmt.v1.ReadLoadsResponse
+	(*WriteLoadsResponse)(nil),      // 206: dmt.v1.WriteLoadsResponse
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -18540,7 +18041,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	177, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	172, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -18548,400 +18049,394 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	12,  // 10: dmt.v1.IngestResponse.results:type_name -> dmt.v1.BatchResult
 	0,   // 11: dmt.v1.BatchResult.status:type_name -> dmt.v1.BatchResult.Status
 	13,  // 12: dmt.v1.BatchResult.refused:type_name -> dmt.v1.Refusal
-	15,  // 13: dmt.v1.SettledRequest.filter:type_name -> dmt.v1.ProducerFilter
-	18,  // 14: dmt.v1.SettledResponse.producers:type_name -> dmt.v1.SettledProducer
-	16,  // 15: dmt.v1.SettledResponse.matches:type_name -> dmt.v1.ProducerMatches
-	20,  // 16: dmt.v1.HandInStreamsRequest.streams:type_name -> dmt.v1.SalvagedStream
-	10,  // 17: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
-	22,  // 18: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
-	13,  // 19: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
-	3,   // 20: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
-	26,  // 21: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
-	28,  // 22: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
-	28,  // 23: dmt.v1.StoredRun.last_rows:type_name -> dmt.v1.ImportSpan
-	28,  // 24: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
-	28,  // 25: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
-	29,  // 26: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
-	34,  // 27: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
-	27,  // 28: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	195, // 29: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	30,  // 30: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
-	34,  // 31: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
-	28,  // 32: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
-	38,  // 33: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	204, // 34: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	204, // 35: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	204, // 36: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	204, // 37: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	50,  // 38: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	47,  // 39: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	40,  // 40: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	204, // 41: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	41,  // 42: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	205, // 43: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	205, // 44: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	204, // 45: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	178, // 46: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	42,  // 47: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	41,  // 48: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	39,  // 49: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	50,  // 50: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	46,  // 51: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	204, // 52: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	204, // 53: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	49,  // 54: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	206, // 55: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	206, // 56: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	206, // 57: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	48,  // 58: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	49,  // 59: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	204, // 60: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	204, // 61: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	204, // 62: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	206, // 63: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	206, // 64: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	60,  // 65: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	207, // 66: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	55,  // 67: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	54,  // 68: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	51,  // 69: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	52,  // 70: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	205, // 71: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	60,  // 72: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	60,  // 73: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	53,  // 74: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	60,  // 75: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	56,  // 76: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	57,  // 77: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	58,  // 78: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	206, // 79: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	206, // 80: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	206, // 81: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	206, // 82: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	206, // 83: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	59,  // 84: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	59,  // 85: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	206, // 86: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	206, // 87: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	206, // 88: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	206, // 89: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	37,  // 90: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	39,  // 91: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	68,  // 92: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	205, // 93: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	178, // 94: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	66,  // 95: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	65,  // 96: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
-	67,  // 97: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	67,  // 98: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	204, // 99: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	204, // 100: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	71,  // 101: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	205, // 102: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	204, // 103: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	204, // 104: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	74,  // 105: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	41,  // 106: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	205, // 107: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	178, // 108: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	204, // 109: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	74,  // 110: dmt.v1.CompareLoadRequest.added:type_name -> dmt.v1.BucketSketch
-	74,  // 111: dmt.v1.CompareLoadRequest.known:type_name -> dmt.v1.BucketSketch
-	77,  // 112: dmt.v1.CompareLoadResponse.stored:type_name -> dmt.v1.NodeSpan
-	77,  // 113: dmt.v1.CompareLoadResponse.run:type_name -> dmt.v1.NodeSpan
-	77,  // 114: dmt.v1.CompareLoadResponse.equal:type_name -> dmt.v1.NodeSpan
-	77,  // 115: dmt.v1.CompareLoadResponse.seam:type_name -> dmt.v1.NodeSpan
-	204, // 116: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	204, // 117: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 118: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 119: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	204, // 120: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	204, // 121: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	204, // 122: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	204, // 123: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 124: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	41,  // 125: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	81,  // 126: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	204, // 127: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	204, // 128: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	80,  // 129: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
-	85,  // 130: dmt.v1.PlanRemovalResponse.released:type_name -> dmt.v1.ReleasedSeries
-	88,  // 131: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	205, // 132: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	204, // 133: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	204, // 134: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	204, // 135: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	204, // 136: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	204, // 137: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	204, // 138: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	204, // 139: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	204, // 140: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	60,  // 141: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	92,  // 142: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	92,  // 143: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	91,  // 144: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	52,  // 145: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	41,  // 146: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	205, // 147: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	205, // 148: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	204, // 149: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	205, // 150: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	178, // 151: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	60,  // 152: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 153: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	92,  // 154: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	206, // 155: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	206, // 156: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	206, // 157: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	206, // 158: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	96,  // 159: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	95,  // 160: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	95,  // 161: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	100, // 162: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	100, // 163: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	205, // 164: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	205, // 165: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	97,  // 166: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	99,  // 167: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	205, // 168: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	98,  // 169: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
-	178, // 170: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	204, // 171: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	204, // 172: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	204, // 173: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	204, // 174: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	41,  // 175: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	204, // 176: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	196, // 177: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	197, // 178: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	100, // 179: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	100, // 180: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	198, // 181: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	199, // 182: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	100, // 183: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	100, // 184: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
-	100, // 185: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
-	100, // 186: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	101, // 187: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	101, // 188: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	60,  // 189: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	204, // 190: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	113, // 191: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	114, // 192: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	111, // 193: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	112, // 194: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	110, // 195: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	204, // 196: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	109, // 197: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	104, // 198: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	204, // 199: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
-	105, // 200: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	103, // 201: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	108, // 202: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	204, // 203: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	200, // 204: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	114, // 205: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	123, // 206: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	204, // 207: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	204, // 208: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	204, // 209: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	123, // 210: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	129, // 211: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	140, // 212: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	135, // 213: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	135, // 214: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	135, // 215: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	139, // 216: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	204, // 217: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	204, // 218: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	204, // 219: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	204, // 220: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	204, // 221: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	204, // 222: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	204, // 223: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	204, // 224: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	114, // 225: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	149, // 226: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	150, // 227: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	152, // 228: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
-	153, // 229: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
-	153, // 230: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
-	158, // 231: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	159, // 232: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	204, // 233: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	163, // 234: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	164, // 235: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	162, // 236: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
-	204, // 237: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	113, // 238: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	68,  // 239: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	204, // 240: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	204, // 241: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	206, // 242: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	206, // 243: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	167, // 244: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	51,  // 245: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	52,  // 246: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	206, // 247: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	206, // 248: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	172, // 249: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	171, // 250: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	172, // 251: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	171, // 252: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	201, // 253: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	172, // 254: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	110, // 255: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	172, // 256: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	178, // 257: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	179, // 258: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	182, // 259: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	184, // 260: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	205, // 261: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	204, // 262: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	183, // 263: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
-	204, // 264: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
-	204, // 265: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	202, // 266: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
-	162, // 267: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
-	180, // 268: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
-	182, // 269: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	204, // 270: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	193, // 271: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	204, // 272: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	204, // 273: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	205, // 274: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	205, // 275: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	205, // 276: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	191, // 277: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	205, // 278: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	204, // 279: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	192, // 280: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	192, // 281: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	203, // 282: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	204, // 283: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	204, // 284: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	204, // 285: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	194, // 286: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	194, // 287: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	96,  // 288: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	97,  // 289: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	204, // 290: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	204, // 291: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	60,  // 292: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	60,  // 293: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 294: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	23,  // 295: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	37,  // 296: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	37,  // 297: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	61,  // 298: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	63,  // 299: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	69,  // 300: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	69,  // 301: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	72,  // 302: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	78,  // 303: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	81,  // 304: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	43,  // 305: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	83,  // 306: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	86,  // 307: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	180, // 308: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 309: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	75,  // 310: dmt.v1.Tracker.CompareLoad:input_type -> dmt.v1.CompareLoadRequest
-	19,  // 311: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	25,  // 312: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	32,  // 313: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	89,  // 314: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	93,  // 315: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	189, // 316: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	102, // 317: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	115, // 318: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	117, // 319: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	119, // 320: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	132, // 321: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	133, // 322: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	136, // 323: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	137, // 324: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	141, // 325: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	143, // 326: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	144, // 327: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	121, // 328: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	124, // 329: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	125, // 330: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	145, // 331: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	147, // 332: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	106, // 333: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	160, // 334: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	151, // 335: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	156, // 336: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	169, // 337: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	173, // 338: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	175, // 339: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 340: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	168, // 341: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	127, // 342: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	130, // 343: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	187, // 344: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	185, // 345: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
-	35,  // 346: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	154, // 347: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
-	11,  // 348: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	24,  // 349: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	39,  // 350: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	45,  // 351: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	62,  // 352: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	64,  // 353: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	70,  // 354: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	70,  // 355: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	73,  // 356: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	79,  // 357: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	82,  // 358: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	44,  // 359: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	84,  // 360: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	87,  // 361: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	181, // 362: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	17,  // 363: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	76,  // 364: dmt.v1.Tracker.CompareLoad:output_type -> dmt.v1.CompareLoadResponse
-	21,  // 365: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	31,  // 366: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	33,  // 367: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	90,  // 368: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	94,  // 369: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	190, // 370: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	103, // 371: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	116, // 372: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	118, // 373: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	120, // 374: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	134, // 375: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	134, // 376: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	138, // 377: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	138, // 378: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	142, // 379: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	142, // 380: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	142, // 381: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	122, // 382: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	123, // 383: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	126, // 384: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	146, // 385: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	148, // 386: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	107, // 387: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	161, // 388: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	152, // 389: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	157, // 390: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	170, // 391: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	174, // 392: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	176, // 393: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 394: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	149, // 395: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	128, // 396: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	131, // 397: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	188, // 398: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	186, // 399: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
-	36,  // 400: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	155, // 401: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
-	348, // [348:402] is the sub-list for method output_type
-	294, // [294:348] is the sub-list for method input_type
-	294, // [294:294] is the sub-list for extension type_name
-	294, // [294:294] is the sub-list for extension extendee
-	0,   // [0:294] is the sub-list for field type_name
+	16,  // 13: dmt.v1.SettledResponse.producers:type_name -> dmt.v1.SettledProducer
+	18,  // 14: dmt.v1.HandInStreamsRequest.streams:type_name -> dmt.v1.SalvagedStream
+	10,  // 15: dmt.v1.SalvagedStream.entries:type_name -> dmt.v1.Entry
+	20,  // 16: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
+	13,  // 17: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
+	3,   // 18: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
+	24,  // 19: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
+	26,  // 20: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
+	26,  // 21: dmt.v1.StoredRun.last_rows:type_name -> dmt.v1.ImportSpan
+	26,  // 22: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
+	26,  // 23: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
+	27,  // 24: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
+	32,  // 25: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
+	25,  // 26: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
+	190, // 27: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	28,  // 28: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
+	32,  // 29: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
+	26,  // 30: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
+	36,  // 31: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
+	199, // 32: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	199, // 33: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	199, // 34: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	199, // 35: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	48,  // 36: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	45,  // 37: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	38,  // 38: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	199, // 39: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	39,  // 40: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	200, // 41: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	200, // 42: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	199, // 43: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	173, // 44: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	40,  // 45: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	39,  // 46: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	37,  // 47: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	48,  // 48: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	44,  // 49: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	199, // 50: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	199, // 51: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	47,  // 52: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	201, // 53: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	201, // 54: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	201, // 55: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	46,  // 56: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	47,  // 57: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	199, // 58: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	199, // 59: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	199, // 60: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	201, // 61: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	201, // 62: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	58,  // 63: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	202, // 64: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	53,  // 65: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	52,  // 66: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	49,  // 67: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	50,  // 68: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	200, // 69: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	58,  // 70: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	58,  // 71: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	51,  // 72: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	58,  // 73: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	54,  // 74: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	55,  // 75: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	56,  // 76: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	201, // 77: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	201, // 78: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	201, // 79: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	201, // 80: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	201, // 81: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	57,  // 82: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	57,  // 83: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	201, // 84: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	201, // 85: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	201, // 86: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	201, // 87: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	35,  // 88: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	37,  // 89: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	66,  // 90: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	200, // 91: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	173, // 92: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	64,  // 93: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	63,  // 94: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
+	65,  // 95: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	65,  // 96: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	199, // 97: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	199, // 98: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	69,  // 99: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	200, // 100: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	199, // 101: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	199, // 102: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	72,  // 103: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	39,  // 104: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	200, // 105: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	173, // 106: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	199, // 107: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	199, // 108: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	199, // 109: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	75,  // 110: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	39,  // 111: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	199, // 112: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	199, // 113: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	199, // 114: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	199, // 115: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	75,  // 116: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	39,  // 117: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	76,  // 118: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	199, // 119: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	199, // 120: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	75,  // 121: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
+	80,  // 122: dmt.v1.PlanRemovalResponse.released:type_name -> dmt.v1.ReleasedSeries
+	83,  // 123: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	200, // 124: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	199, // 125: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	199, // 126: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	199, // 127: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	199, // 128: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	199, // 129: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	199, // 130: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	199, // 131: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	199, // 132: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	58,  // 133: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	87,  // 134: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	87,  // 135: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	86,  // 136: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	50,  // 137: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	39,  // 138: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	200, // 139: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	200, // 140: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	199, // 141: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	200, // 142: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	173, // 143: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	58,  // 144: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	58,  // 145: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	87,  // 146: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	201, // 147: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	201, // 148: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	201, // 149: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	201, // 150: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	91,  // 151: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	90,  // 152: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	90,  // 153: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	95,  // 154: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	95,  // 155: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	200, // 156: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	200, // 157: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	92,  // 158: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	94,  // 159: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	200, // 160: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	93,  // 161: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
+	173, // 162: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	199, // 163: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	199, // 164: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	199, // 165: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	199, // 166: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	39,  // 167: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	199, // 168: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	191, // 169: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	192, // 170: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	95,  // 171: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	95,  // 172: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	193, // 173: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	194, // 174: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	95,  // 175: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	95,  // 176: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
+	95,  // 177: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
+	95,  // 178: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	96,  // 179: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	96,  // 180: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	58,  // 181: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	199, // 182: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	108, // 183: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	109, // 184: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	106, // 185: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	107, // 186: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	105, // 187: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	199, // 188: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	104, // 189: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	99,  // 190: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	199, // 191: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
+	100, // 192: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	98,  // 193: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	103, // 194: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	199, // 195: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	195, // 196: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	109, // 197: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	118, // 198: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	199, // 199: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	199, // 200: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	199, // 201: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	118, // 202: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	124, // 203: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	135, // 204: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	130, // 205: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	130, // 206: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	130, // 207: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	134, // 208: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	199, // 209: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	199, // 210: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	199, // 211: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	199, // 212: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	199, // 213: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	199, // 214: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	199, // 215: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	199, // 216: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	109, // 217: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	144, // 218: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	145, // 219: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	147, // 220: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
+	148, // 221: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
+	148, // 222: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
+	153, // 223: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	154, // 224: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	199, // 225: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	158, // 226: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	159, // 227: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	157, // 228: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
+	199, // 229: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	108, // 230: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	66,  // 231: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	199, // 232: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	199, // 233: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	201, // 234: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	201, // 235: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	162, // 236: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	49,  // 237: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	50,  // 238: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	201, // 239: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	201, // 240: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	167, // 241: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	166, // 242: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	167, // 243: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	166, // 244: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	196, // 245: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	167, // 246: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	105, // 247: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	167, // 248: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	173, // 249: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	174, // 250: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	177, // 251: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	179, // 252: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	200, // 253: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	199, // 254: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	178, // 255: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
+	199, // 256: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
+	199, // 257: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	197, // 258: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	157, // 259: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
+	175, // 260: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
+	177, // 261: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	199, // 262: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	188, // 263: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	199, // 264: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	199, // 265: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	200, // 266: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	200, // 267: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	200, // 268: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	186, // 269: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	200, // 270: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	199, // 271: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	187, // 272: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	187, // 273: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	198, // 274: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	199, // 275: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	199, // 276: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	199, // 277: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	189, // 278: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	189, // 279: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	91,  // 280: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	92,  // 281: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	199, // 282: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	199, // 283: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	58,  // 284: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	58,  // 285: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 286: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	21,  // 287: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	35,  // 288: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	35,  // 289: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	59,  // 290: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	61,  // 291: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	67,  // 292: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	67,  // 293: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	70,  // 294: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	73,  // 295: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	76,  // 296: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	41,  // 297: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	78,  // 298: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	81,  // 299: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	175, // 300: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 301: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	203, // 302: dmt.v1.Tracker.ReadLoads:input_type -> dmt.v1.ReadLoadsRequest
+	204, // 303: dmt.v1.Tracker.WriteLoads:input_type -> dmt.v1.WriteLoadsRequest
+	17,  // 304: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	23,  // 305: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	30,  // 306: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	84,  // 307: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	88,  // 308: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	184, // 309: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	97,  // 310: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	110, // 311: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	112, // 312: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	114, // 313: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	127, // 314: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	128, // 315: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	131, // 316: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	132, // 317: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	136, // 318: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	138, // 319: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	139, // 320: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	116, // 321: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	119, // 322: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	120, // 323: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	140, // 324: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	142, // 325: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	101, // 326: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	155, // 327: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	146, // 328: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	151, // 329: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	164, // 330: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	168, // 331: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	170, // 332: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 333: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	163, // 334: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	122, // 335: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	125, // 336: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	182, // 337: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	180, // 338: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
+	33,  // 339: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	149, // 340: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
+	11,  // 341: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	22,  // 342: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	37,  // 343: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	43,  // 344: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	60,  // 345: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	62,  // 346: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	68,  // 347: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	68,  // 348: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	71,  // 349: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	74,  // 350: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	77,  // 351: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	42,  // 352: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	79,  // 353: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	82,  // 354: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	176, // 355: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	15,  // 356: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	205, // 357: dmt.v1.Tracker.ReadLoads:output_type -> dmt.v1.ReadLoadsResponse
+	206, // 358: dmt.v1.Tracker.WriteLoads:output_type -> dmt.v1.WriteLoadsResponse
+	19,  // 359: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	29,  // 360: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	31,  // 361: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	85,  // 362: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	89,  // 363: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	185, // 364: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	98,  // 365: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	111, // 366: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	113, // 367: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	115, // 368: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	129, // 369: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	129, // 370: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	133, // 371: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	133, // 372: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	137, // 373: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	137, // 374: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	137, // 375: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	117, // 376: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	118, // 377: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	121, // 378: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	141, // 379: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	143, // 380: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	102, // 381: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	156, // 382: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	147, // 383: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	152, // 384: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	165, // 385: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	169, // 386: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	171, // 387: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 388: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	144, // 389: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	123, // 390: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	126, // 391: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	183, // 392: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	181, // 393: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
+	34,  // 394: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	150, // 395: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
+	341, // [341:396] is the sub-list for method output_type
+	286, // [286:341] is the sub-list for method input_type
+	286, // [286:286] is the sub-list for extension type_name
+	286, // [286:286] is the sub-list for extension extendee
+	0,   // [0:286] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -18949,65 +18444,66 @@ func file_dmt_v1_tracker_proto_init() {
 	if File_dmt_v1_tracker_proto != nil {
 		return
 	}
+	file_dmt_v1_ledger_proto_init()
 	file_dmt_v1_tracker_proto_msgTypes[10].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[32].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[30].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[38].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[41].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[42].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[52].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[44].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[54].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[62].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[67].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[68].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[71].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[77].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[80].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[82].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[85].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[90].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[91].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[93].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[96].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[101].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[102].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[109].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[148].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[151].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[97].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[104].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[158].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[162].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[163].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[165].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[168].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[173].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[179].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[180].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[181].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[182].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[188].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[189].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[191].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[192].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[183].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[184].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[186].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[187].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   203,
+			NumMessages:   198,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

@@ -75,8 +75,10 @@ const (
 	TrackerSendersProcedure = "/dmt.v1.Tracker/Senders"
 	// TrackerSettledProcedure is the fully-qualified name of the Tracker's Settled RPC.
 	TrackerSettledProcedure = "/dmt.v1.Tracker/Settled"
-	// TrackerCompareLoadProcedure is the fully-qualified name of the Tracker's CompareLoad RPC.
-	TrackerCompareLoadProcedure = "/dmt.v1.Tracker/CompareLoad"
+	// TrackerReadLoadsProcedure is the fully-qualified name of the Tracker's ReadLoads RPC.
+	TrackerReadLoadsProcedure = "/dmt.v1.Tracker/ReadLoads"
+	// TrackerWriteLoadsProcedure is the fully-qualified name of the Tracker's WriteLoads RPC.
+	TrackerWriteLoadsProcedure = "/dmt.v1.Tracker/WriteLoads"
 	// TrackerHandInStreamsProcedure is the fully-qualified name of the Tracker's HandInStreams RPC.
 	TrackerHandInStreamsProcedure = "/dmt.v1.Tracker/HandInStreams"
 	// TrackerPlanImportProcedure is the fully-qualified name of the Tracker's PlanImport RPC.
@@ -195,9 +197,11 @@ type TrackerClient interface {
 	Senders(context.Context, *v1.SendersRequest) (*v1.SendersResponse, error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error)
-	// CompareLoad tells whether values repeat stored ones. It changes nothing, returns no values, and
-	// needs the permission to write them. Only "dmt load" calls it.
-	CompareLoad(context.Context, *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error)
+	// ReadLoads reads the ledger of loads. It returns no values or names, and needs the permission to write the
+	// nodes. Only "dmt load" calls it.
+	ReadLoads(context.Context, *v1.ReadLoadsRequest) (*v1.ReadLoadsResponse, error)
+	// WriteLoads changes the ledger, unless a part has changed since it was read. Only "dmt load" calls it.
+	WriteLoads(context.Context, *v1.WriteLoadsRequest) (*v1.WriteLoadsResponse, error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
@@ -379,10 +383,16 @@ func NewTrackerClient(httpClient connect.HTTPClient, baseURL string, opts ...con
 			connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 			connect.WithClientOptions(opts...),
 		),
-		compareLoad: connect.NewClient[v1.CompareLoadRequest, v1.CompareLoadResponse](
+		readLoads: connect.NewClient[v1.ReadLoadsRequest, v1.ReadLoadsResponse](
 			httpClient,
-			baseURL+TrackerCompareLoadProcedure,
-			connect.WithSchema(trackerMethods.ByName("CompareLoad")),
+			baseURL+TrackerReadLoadsProcedure,
+			connect.WithSchema(trackerMethods.ByName("ReadLoads")),
+			connect.WithClientOptions(opts...),
+		),
+		writeLoads: connect.NewClient[v1.WriteLoadsRequest, v1.WriteLoadsResponse](
+			httpClient,
+			baseURL+TrackerWriteLoadsProcedure,
+			connect.WithSchema(trackerMethods.ByName("WriteLoads")),
 			connect.WithClientOptions(opts...),
 		),
 		handInStreams: connect.NewClient[v1.HandInStreamsRequest, v1.HandInStreamsResponse](
@@ -574,7 +584,8 @@ type trackerClient struct {
 	quarantines      *connect.Client[v1.QuarantinesRequest, v1.QuarantinesResponse]
 	senders          *connect.Client[v1.SendersRequest, v1.SendersResponse]
 	settled          *connect.Client[v1.SettledRequest, v1.SettledResponse]
-	compareLoad      *connect.Client[v1.CompareLoadRequest, v1.CompareLoadResponse]
+	readLoads        *connect.Client[v1.ReadLoadsRequest, v1.ReadLoadsResponse]
+	writeLoads       *connect.Client[v1.WriteLoadsRequest, v1.WriteLoadsResponse]
 	handInStreams    *connect.Client[v1.HandInStreamsRequest, v1.HandInStreamsResponse]
 	planImport       *connect.Client[v1.PlanImportRequest, v1.PlanImportResponse]
 	_import          *connect.Client[v1.ImportRequest, v1.ImportResponse]
@@ -731,9 +742,18 @@ func (c *trackerClient) Settled(ctx context.Context, req *v1.SettledRequest) (*v
 	return nil, err
 }
 
-// CompareLoad calls dmt.v1.Tracker.CompareLoad.
-func (c *trackerClient) CompareLoad(ctx context.Context, req *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error) {
-	response, err := c.compareLoad.CallUnary(ctx, connect.NewRequest(req))
+// ReadLoads calls dmt.v1.Tracker.ReadLoads.
+func (c *trackerClient) ReadLoads(ctx context.Context, req *v1.ReadLoadsRequest) (*v1.ReadLoadsResponse, error) {
+	response, err := c.readLoads.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
+// WriteLoads calls dmt.v1.Tracker.WriteLoads.
+func (c *trackerClient) WriteLoads(ctx context.Context, req *v1.WriteLoadsRequest) (*v1.WriteLoadsResponse, error) {
+	response, err := c.writeLoads.CallUnary(ctx, connect.NewRequest(req))
 	if response != nil {
 		return response.Msg, err
 	}
@@ -1011,9 +1031,11 @@ type TrackerHandler interface {
 	Senders(context.Context, *v1.SendersRequest) (*v1.SendersResponse, error)
 	// Settled returns, for each given producer, the sequence numbers that the cluster has resolved.
 	Settled(context.Context, *v1.SettledRequest) (*v1.SettledResponse, error)
-	// CompareLoad tells whether values repeat stored ones. It changes nothing, returns no values, and
-	// needs the permission to write them. Only "dmt load" calls it.
-	CompareLoad(context.Context, *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error)
+	// ReadLoads reads the ledger of loads. It returns no values or names, and needs the permission to write the
+	// nodes. Only "dmt load" calls it.
+	ReadLoads(context.Context, *v1.ReadLoadsRequest) (*v1.ReadLoadsResponse, error)
+	// WriteLoads changes the ledger, unless a part has changed since it was read. Only "dmt load" calls it.
+	WriteLoads(context.Context, *v1.WriteLoadsRequest) (*v1.WriteLoadsResponse, error)
 	// HandInStreams returns the checkpoints of metric streams, and ingests points that the cluster
 	// has lost. Only "dmt salvage" calls it.
 	HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error)
@@ -1191,10 +1213,16 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 		connect.WithIdempotency(connect.IdempotencyNoSideEffects),
 		connect.WithHandlerOptions(opts...),
 	)
-	trackerCompareLoadHandler := connect.NewUnaryHandlerSimple(
-		TrackerCompareLoadProcedure,
-		svc.CompareLoad,
-		connect.WithSchema(trackerMethods.ByName("CompareLoad")),
+	trackerReadLoadsHandler := connect.NewUnaryHandlerSimple(
+		TrackerReadLoadsProcedure,
+		svc.ReadLoads,
+		connect.WithSchema(trackerMethods.ByName("ReadLoads")),
+		connect.WithHandlerOptions(opts...),
+	)
+	trackerWriteLoadsHandler := connect.NewUnaryHandlerSimple(
+		TrackerWriteLoadsProcedure,
+		svc.WriteLoads,
+		connect.WithSchema(trackerMethods.ByName("WriteLoads")),
 		connect.WithHandlerOptions(opts...),
 	)
 	trackerHandInStreamsHandler := connect.NewUnaryHandlerSimple(
@@ -1399,8 +1427,10 @@ func NewTrackerHandler(svc TrackerHandler, opts ...connect.HandlerOption) (strin
 			trackerSendersHandler.ServeHTTP(w, r)
 		case TrackerSettledProcedure:
 			trackerSettledHandler.ServeHTTP(w, r)
-		case TrackerCompareLoadProcedure:
-			trackerCompareLoadHandler.ServeHTTP(w, r)
+		case TrackerReadLoadsProcedure:
+			trackerReadLoadsHandler.ServeHTTP(w, r)
+		case TrackerWriteLoadsProcedure:
+			trackerWriteLoadsHandler.ServeHTTP(w, r)
 		case TrackerHandInStreamsProcedure:
 			trackerHandInStreamsHandler.ServeHTTP(w, r)
 		case TrackerPlanImportProcedure:
@@ -1526,8 +1556,12 @@ func (UnimplementedTrackerHandler) Settled(context.Context, *v1.SettledRequest) 
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.Settled is not implemented"))
 }
 
-func (UnimplementedTrackerHandler) CompareLoad(context.Context, *v1.CompareLoadRequest) (*v1.CompareLoadResponse, error) {
-	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.CompareLoad is not implemented"))
+func (UnimplementedTrackerHandler) ReadLoads(context.Context, *v1.ReadLoadsRequest) (*v1.ReadLoadsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.ReadLoads is not implemented"))
+}
+
+func (UnimplementedTrackerHandler) WriteLoads(context.Context, *v1.WriteLoadsRequest) (*v1.WriteLoadsResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("dmt.v1.Tracker.WriteLoads is not implemented"))
 }
 
 func (UnimplementedTrackerHandler) HandInStreams(context.Context, *v1.HandInStreamsRequest) (*v1.HandInStreamsResponse, error) {

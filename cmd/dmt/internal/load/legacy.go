@@ -1,0 +1,202 @@
+package load
+
+import (
+	"context"
+	stdhash "hash"
+	"slices"
+	"strings"
+
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
+	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/window"
+)
+
+// 0.11.0 recorded its loads as producers, which the cluster remembers for a week. With H(n) for the contentID of the first n
+// rows, a load that ended at row n sent its values under one of these IDs:
+//
+//	H(n)                        it began at row 1
+//	deriveID("rest", H(n))      it began after the previous load
+//	deriveID("cut", H(n-1))     replaces the first if row n had no newline
+//	deriveID("cut rest", H(n-1))    likewise for the second
+//
+// It also registered markers, which are producers without values:
+//
+//	deriveID("done", H(n))      rows 1 to n have been sent
+//	deriveID("block", H(n))     a load ends within legacyBlockRows after row n, which is a multiple of that
+//	deriveID("rejected", ID)    the cluster has rejected values of that load or done marker
+//	deriveID("reloaded", ID)    it has accepted them since
+const (
+	legacyBlockRows   = 800
+	legacyChunkValues = 20_000
+
+	// maxSettledIDs bounds the IDs of one request. They take just over a second at 64 kbit/s.
+	maxSettledIDs = 512
+)
+
+// legacyLoad is a load of 0.11.0.
+type legacyLoad struct {
+	id         contentID
+	end        int
+	beginsFile bool // it began at row 1, or is done
+	isDone     bool
+
+	line       int
+	content    contentID
+	cutContent []byte
+}
+
+// fetchMarkers returns those of some producers that the cluster knows.
+func (l *loader) fetchMarkers(ctx context.Context, ids []contentID) (map[contentID]bool, error) {
+	known := make(map[contentID]bool)
+	for chunk := range slices.Chunk(ids, maxSettledIDs) {
+		ctx, cancel := context.WithTimeout(ctx, l.args.Timeout)
+		settled, err := clienthook.Of(l.client).Settled(ctx, chunk)
+		cancel()
+		if err != nil {
+			return nil, err
+		}
+		for _, p := range settled.GetProducers() {
+			known[contentID(p.GetProducer())] = true
+		}
+	}
+	return known, nil
+}
+
+// findLegacyLoads returns the last load that accounts for the start of a file, and the later ones.
+func (l *loader) findLegacyLoads(ctx context.Context, f *loadFile) (found []legacyLoad, _ error) {
+	// Each block begins with a copy of the hash, so that the blocks can be searched from the last.
+	hash := newContentHash(&f.rowNames, f.metric)
+	var starts []*contentHash
+	var hints []contentID
+	err := f.rows.each(ctx, 0, f.rowCount, func(r *row) error {
+		if r.number%legacyBlockRows == 1 {
+			hints = append(hints, deriveID("block", hash.id()))
+			state, _ := hash.hash.(stdhash.Cloner).Clone() // SHA-256 supports it
+			starts = append(starts, &contentHash{names: hash.names, hash: state})
+		}
+		hash.add(r)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	isHinted, err := l.fetchMarkers(ctx, hints)
+	if err != nil {
+		return nil, err
+	}
+
+	for block, hash := range slices.Backward(starts) {
+		if block > 0 && !isHinted[hints[block]] {
+			continue
+		}
+
+		var candidates [][]legacyLoad // for each row, in the order of preference
+		var ids []contentID
+		err := f.rows.each(ctx, block*legacyBlockRows, (block+1)*legacyBlockRows, func(r *row) error {
+			before := hash.id()
+			hash.add(r)
+			content := hash.id()
+			loads := []legacyLoad{
+				{id: deriveID("done", content), beginsFile: true, isDone: true},
+				{id: content, beginsFile: true},
+				{id: deriveID("cut", before), beginsFile: true, cutContent: before[:]},
+				{id: deriveID("rest", content)},
+				{id: deriveID("cut rest", before), cutContent: before[:]},
+			}
+			for i := range loads {
+				loads[i].end, loads[i].line, loads[i].content = r.number, r.line, content
+				ids = append(ids, loads[i].id)
+			}
+			candidates = append(candidates, loads)
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+		known, err := l.fetchMarkers(ctx, ids)
+		if err != nil {
+			return nil, err
+		}
+
+		for _, loads := range slices.Backward(candidates) {
+			if i := slices.IndexFunc(loads, func(load legacyLoad) bool { return known[load.id] }); i >= 0 {
+				found = slices.Insert(found, 0, loads[i])
+				if loads[i].beginsFile {
+					return found, nil
+				}
+			}
+		}
+	}
+	return nil, nil
+}
+
+// mayHaveLegacyLoad reports whether a new file meets values that no record explains.
+func (p *plan) mayHaveLegacyLoad() bool {
+	f := p.file
+	if p.own != nil || p.client == nil {
+		return false
+	}
+	if id := f.metrics[0].retryID; id != "" {
+		return !strings.Contains(id, ".")
+	}
+	return slices.ContainsFunc(p.nodes, func(n nodePlan) bool {
+		return slices.ContainsFunc(n.covers, func(c *cover) bool { return c.GetIsOther() })
+	})
+}
+
+// adoptLegacyLoad enters the loads of 0.11.0 in the ledger, and then returns errChanged. It returns nil if there are none.
+func (p *plan) adoptLegacyLoad(ctx context.Context) error {
+	if !p.mayHaveLegacyLoad() {
+		return nil
+	}
+	f := p.file
+	found, err := p.findLegacyLoads(ctx, f)
+	if len(found) == 0 {
+		return err
+	}
+
+	var ids []contentID
+	for _, load := range found {
+		ids = append(ids, deriveID("rejected", load.id), deriveID("reloaded", load.id))
+	}
+	known, err := p.fetchMarkers(ctx, ids)
+	if err != nil {
+		return err
+	}
+
+	// The serial 0 lets the deletes since the upgrade apply.
+	last, start := found[len(found)-1], 0
+	p.serial = 0
+	p.loaded = &dmtv1.LoadedFile{Id: newFileID(), Rows: uint64(last.end), Content: last.content[:], CutContent: last.cutContent, AdoptedLine: uint64(last.line)}
+	for _, load := range found {
+		s := &dmtv1.Segment{End: uint64(load.end)}
+		if known[deriveID("rejected", load.id)] && !known[deriveID("reloaded", load.id)] {
+			s.IsInDoubt, s.Refused = true, 1
+		}
+		p.loaded.Segments = append(p.loaded.Segments, s)
+
+		// A load ended the previous one before it began. To finish the last, it may only need its done marker.
+		if load.end == last.end && !last.isDone {
+			p.send = rowSetOfRuns(start, []uint64{uint64(last.end - start)}, last.end)
+			p.loaded.Claim = p.newClaim(last.id)
+			p.loaded.Claim.ChunkValues = legacyChunkValues
+		}
+		start = load.end
+	}
+
+	if err := p.coverRows(ctx, new(rowSetOfRuns(0, []uint64{uint64(last.end)}, last.end))); err != nil {
+		return err
+	}
+	p.fileSpan = window.Span{}
+	for _, n := range p.nodes {
+		p.fileSpan = spanset.Enclosing(p.fileSpan, n.sent)
+	}
+	p.loaded.AdoptedTo = p.fileSpan.To
+
+	if _, err := p.claim(ctx); err != nil {
+		return err
+	}
+	f.wasAdopted = true
+	return errChanged
+}
