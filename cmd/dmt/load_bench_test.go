@@ -39,7 +39,7 @@ func BenchmarkLoad(b *testing.B) {
 			b.Run(fmt.Sprintf("rows=%d/%s", rows, c.name), func(b *testing.B) {
 				addr, _ := startSkewedServer(b)
 				load := func(file string, round int) {
-					if code, _, stderr := runAt(b, addr, cli.Streams{}, "load", file, "--metric", fmt.Sprint("m", round)); code != cli.ExitOK {
+					if code, _, stderr := runAt(b, addr, cli.Streams{}, "load", file, "--metric", fmt.Sprint("m", round), "--allow-overlap"); code != cli.ExitOK {
 						b.Fatalf("load exits with %d: %s", code, stderr)
 					}
 				}

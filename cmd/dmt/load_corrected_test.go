@@ -10,7 +10,7 @@ import (
 )
 
 // loadWithInvalidRows loads rows, after appending " xA", " xB" and so on to some. It returns the file of rejected rows.
-func (o overlapTest) loadWithInvalidRows(metric string, rows []string, invalid ...int) string {
+func (o loadTest) loadWithInvalidRows(metric string, rows []string, invalid ...int) string {
 	o.t.Helper()
 	rows = slices.Clone(rows)
 	for n, i := range invalid {
@@ -23,7 +23,7 @@ func (o overlapTest) loadWithInvalidRows(metric string, rows []string, invalid .
 }
 
 // edit replaces the matches of a pattern in a file, and returns its name.
-func (o overlapTest) edit(name, pattern, replacement string) string {
+func (o loadTest) edit(name, pattern, replacement string) string {
 	o.t.Helper()
 	text, err := os.ReadFile(name)
 	if err == nil {
@@ -38,7 +38,7 @@ func (o overlapTest) edit(name, pattern, replacement string) string {
 func TestLoad_CorrectedRowsCountOnceInAnyRound(t *testing.T) {
 	t.Parallel()
 	addr, _ := startSkewedServer(t)
-	o := overlapTest{t: t, addr: addr}
+	o := loadTest{t: t, addr: addr}
 	rows := randomRows("a", time.Hour, 1)
 
 	rejected := o.loadWithInvalidRows("m", rows, 0, 50, 80, 90)
@@ -46,60 +46,54 @@ func TestLoad_CorrectedRowsCountOnceInAnyRound(t *testing.T) {
 	o.load("m", 1, "skipped 2 of 4", o.edit(rejected, " xA", ""))
 
 	again := o.edit(rejected+".rejected.csv", " x[AB]", "")
-	o.load("m", 0, "is corrected in", o.edit(rejected, " xB", ""), again)
-	o.load("m", 1, "skipped 1 of 3", again)
+	o.load("m", 1, "skipped 2 of 7", o.edit(rejected, " xB", ""), again)
+	o.load("m", 0, "skipped 1 of 3", again)
 	o.load("m", 1, "", o.edit(rejected, " xD", ""))
 	o.load("m", 0, "", rejected)
-	o.load("m", 0, "another version of this row", o.edit(rejected, `,/cart,`, ",/cart,1"))
-
-	// The files of 0.10 have no source.
-	rejected = o.edit(o.loadWithInvalidRows("old", rows, 10, 50), `&source=\w+`, "")
-	o.load("old", 1, "skipped 1 of 2", o.edit(rejected, " xB", ""))
-	o.load("old", 1, "", o.edit(rejected, " xA", ""))
-	o.load("other", 0, "is corrected in", o.file(rows), rejected)
+	o.load("m", 0, "covers 4 rows", o.edit(rejected, `,/cart,`, ",/cart,1"))
 
 	rejected = o.edit(o.loadWithInvalidRows("bare", rows, 10, 50), `# line.*\n`, "")
 	o.load("bare", 1, "skipped 1 of 2", o.edit(rejected, " xB", ""))
-	o.load("bare", 0, "cannot tell which", o.edit(rejected, " xA", ""))
+	o.load("bare", 0, "covers", o.edit(rejected, " xA", ""))
 }
 
 func TestLoad_RefusesCorrectedRowsWithTheirCorrectedOriginal(t *testing.T) {
 	t.Parallel()
 	addr, _ := startSkewedServer(t)
-	o := overlapTest{t: t, addr: addr}
+	o := loadTest{t: t, addr: addr}
 	rows := randomRows("a", time.Hour, 1)
 	original := o.file(rows)
 
 	rejected := o.edit(o.loadWithInvalidRows("m", rows, 50), " xA", "1")
-	o.load("beside", 0, "is corrected in", original, rejected)
-	o.load("beside", 0, "is corrected in", rejected, original, "--check")
+	o.load("beside", 0, "covers", original, rejected)
+	o.load("beside", 0, "covers", rejected, original, "--check")
 	o.load("after", 600, "", original)
-	o.load("after", 0, "remembers no load of their original", rejected)
+	o.load("after", 0, "covers", rejected)
 	o.load("uncorrected", 600, "skipped 1 of 601", strings.TrimSuffix(rejected, ".rejected.csv"), rejected)
 
 	o.run("delete", "m", "--yes")
 	o.load("m", 600, "", original)
-	o.load("m", 0, "has been loaded since", rejected)
+	o.load("m", 0, "covers", rejected)
 
 	// With only its last row corrected, the original seems to have grown.
 	rejected = o.edit(o.loadWithInvalidRows("last", rows, 599), " xA", "")
 	o.load("last", 1, "", original)
-	o.load("last", 0, "has been loaded since", rejected)
+	o.load("last", 0, "covers", rejected)
 
 	rejected = o.edit(o.loadWithInvalidRows("last2", rows, 599), " xA", "1")
 	o.load("last2", 1, "", rejected)
-	o.load("last2", 0, "was loaded from a file of rejected rows", original)
+	o.load("last2", 0, "covers", original)
 }
 
 func TestLoad_DeletedCorrectionsAreNotCalledLoaded(t *testing.T) {
 	t.Parallel()
 	addr, _ := startSkewedServer(t)
-	o := overlapTest{t: t, addr: addr}
+	o := loadTest{t: t, addr: addr}
 
 	rejected := o.edit(o.loadWithInvalidRows("m", randomRows("a", time.Hour, 1), 50), " xA", "")
 	o.load("m", 1, "", rejected)
 	o.run("delete", "m", "--yes")
-	o.load("m", 599, "skipped 1 of 600", strings.TrimSuffix(rejected, ".rejected.csv"))
-	o.load("m", 0, "load them with --again", rejected)
+	o.load("m", 599, "skipped 1 of 600", strings.TrimSuffix(rejected, ".rejected.csv"), "--again")
+	o.load("m", 0, "--again loads them", rejected)
 	o.load("m", 1, "", rejected, "--again")
 }

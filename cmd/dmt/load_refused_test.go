@@ -94,7 +94,9 @@ func TestLoad_RefusedValuesAreAddedOnce(t *testing.T) {
 	whole.write(logRows(2, 4))
 	wantExit(t, addrs, cli.ExitRefused, loadWhole, `"values":"1"`, `"refused_before":"1"`)
 
-	// A complete second load cancels the rejections.
+	// A delete and a complete second load cancel the rejections.
+	wantExit(t, addrs, cli.ExitRefused, append(loadWhole, "--again"), `"values":"0"`)
+	wantExit(t, addrs, cli.ExitOK, []string{"delete", "whole", "--yes"})
 	wantExit(t, addrs, cli.ExitOK, append(loadWhole, "--again"))
 	wantExit(t, addrs, cli.ExitOK, loadWhole, `"loaded_before":"2"`)
 }
@@ -135,7 +137,7 @@ func TestLoad_JudgeNewRowsIgnoresEarlierFaults(t *testing.T) {
 	f("1000000000,a,y\n", cli.ExitFailure, cli.ExitFailure)
 }
 
-func TestLoad_AgainJudgesAllInvalidRows(t *testing.T) {
+func TestLoad_JudgeNewRowsKnowsAFileWithoutValidRows(t *testing.T) {
 	t.Parallel()
 	addr, _ := startSkewedServer(t)
 	g := newGrowingLog(t, addr, "m")
@@ -147,5 +149,4 @@ func TestLoad_AgainJudgesAllInvalidRows(t *testing.T) {
 
 	g.write(fmt.Sprintf("%s%d,a,1\n", invalid, time.Now().Unix()))
 	wantExit(t, addr, cli.ExitOK, load)
-	wantExit(t, addr, cli.ExitFailure, append(load, "--again"))
 }

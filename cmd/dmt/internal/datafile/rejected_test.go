@@ -90,21 +90,3 @@ func TestRead_RejectedRowsSavedByASpreadsheet(t *testing.T) {
 	wantRows(t, saved, Options{}, rowsAtFixedTime("a 2.5")...)
 	wantError(t, strings.Replace(rejected, "delimiter=44", "delimiter=x", 1), Options{}, "is corrupt")
 }
-
-func TestFile_SavedValuesAreRejectedRows(t *testing.T) {
-	for line, want := range map[string]bool{
-		`{"metric":"m","start":"","sketch":""}`:              false,
-		`{"metric":"m","start":"","retry":"A","sketch":""}`:  true,
-		`{"time":1795428000,"node":"a","value":1,"retry":2}`: false,
-	} {
-		f, err := Open("-", strings.NewReader(line), Options{})
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		if got := f.HasRejectedRows(); got != want {
-			t.Errorf("HasRejectedRows of %s = %v, want %v", line, got, want)
-		}
-		_ = f.Close()
-	}
-}

@@ -67,7 +67,7 @@ type plan struct {
 	own         *dmtv1.LoadedFile
 	known       int
 	isOlderCopy bool // own is a longer version of the file
-	hasCutLine  bool // the last row of own was incomplete
+	cutLine     int  // that of the last row of own, if it was incomplete
 
 	deletes      *deleteIndex
 	deletesAfter int64
@@ -141,6 +141,7 @@ func (p *plan) findOwn(ctx context.Context) error {
 		contentAt[end], hashed = hash.id(), end
 	}
 
+	isIncomplete := false
 	for _, loaded := range p.source.GetFiles() {
 		end := int(loaded.GetRows())
 		whole, cut := contentAt[end], contentAt[end-1]
@@ -151,10 +152,14 @@ func (p *plan) findOwn(ctx context.Context) error {
 		if (isWhole || isCut || isLonger) && loaded.GetRows() > p.own.GetRows() {
 			p.own, p.known = loaded, min(f.rowCount, knownRows(loaded))
 			p.isOlderCopy = end > f.rowCount
-			p.hasCutLine = isCut && !isWhole
+			isIncomplete = isCut && !isWhole
 		}
 	}
-	return nil
+
+	if !isIncomplete {
+		return nil
+	}
+	return f.rows.each(ctx, int(p.own.GetRows())-1, int(p.own.GetRows()), func(r *row) error { p.cutLine = r.line; return nil })
 }
 
 // needDeletes makes p.deletes have the deletes with a higher serial.
@@ -447,13 +452,22 @@ func (p *plan) refusedBefore() (values uint64) {
 	return values
 }
 
+// endsBy reports whether all rows of a claim are known to be among the first ones.
+func endsBy(claim *dmtv1.Claim, rowCount int) bool {
+	end := claim.GetStart()
+	for _, length := range claim.GetRuns() {
+		end += length
+	}
+	return end > claim.GetStart() && end <= uint64(rowCount)
+}
+
 // planFile finishes the interrupted load of a file, and plans the next.
 func (l *loader) planFile(ctx context.Context, f *loadFile) (p *plan, err error) {
 	err = untilUnchanged(func(bool) error {
 		if p, err = l.readPlan(ctx, f); err != nil {
 			return err
 		}
-		if p.own.GetClaim() != nil && !p.isOlderCopy {
+		if claim := p.own.GetClaim(); claim != nil && (!p.isOlderCopy || endsBy(claim, f.rowCount)) {
 			return cmp.Or(l.sendClaim(ctx, f, p.source, p.own, nil), errChanged)
 		}
 

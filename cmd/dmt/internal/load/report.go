@@ -121,8 +121,8 @@ func (p *plan) report() {
 	if p.unitWarning != "" {
 		p.printNote("warning: %s: %s", f.name, p.unitWarning)
 	}
-	if p.hasCutLine {
-		p.printNote("warning: %s: its last line had no newline during an earlier load, and was ingested as it was then", f.name)
+	if p.cutLine > 0 {
+		p.printNote("warning: %s: line %d had no newline during an earlier load, and was ingested as it was then", f.name, p.cutLine)
 	}
 
 	say(isInSeam, "%s: stored %s whose time is shared with the end of another file (%s)")

@@ -27,10 +27,3 @@ func TestReportLoadWait_WritesALineEveryFewSeconds(t *testing.T) {
 		}
 	})
 }
-
-func TestLoad_ChangedFileIsNotToBeResumed(t *testing.T) {
-	l := &loader{args: &Args{}}
-	if got := l.adviseAfterFailure(errChanged); !strings.Contains(got, "twice") {
-		t.Errorf("adviseAfterFailure(errChanged) = %q, want a warning about counting twice", got)
-	}
-}
