@@ -77,6 +77,7 @@ type Load struct {
 	chunkValues    int // each chunk of the input is sent as one or more batches
 	// an earlier run sent the batches up to this sequence number
 	resumeAfterSeq uint64
+	onlyChecks     bool // see clienthook.PinLoad
 
 	chunkStartPosition uint64 // position in the input at which the current chunk of unsent input begins
 	entryIndexByRow    map[loadRowKey]uint32
@@ -313,6 +314,9 @@ func (l *Load) sendChunk(ctx context.Context) error {
 
 func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
 	l.lastSeq++
+	if l.onlyChecks && l.lastSeq > l.resumeAfterSeq {
+		return clienthook.ErrLoadUnfinished
+	}
 
 	// The earlier run may have ended without the results of its last seqWindow batches. The cluster
 	// keeps that many results, and repeats them for a duplicate.

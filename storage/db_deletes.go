@@ -70,17 +70,19 @@ func (db *DB) EachDeleteOfAnyName(ctx context.Context, visit func(Deletion)) err
 	})
 }
 
-// DeletesSince returns the serial of a name's newest delete, or 0. It visits the deletes that have a higher serial than
+// DeletesSince returns the serial and the time of a name's newest delete, or 0. It visits the deletes that have a higher serial than
 // after, with their whole windows, and encoded for ParseHiddenDeletion. Only those of ClusterFormat11 have a serial.
-func (db *DB) DeletesSince(ctx context.Context, name string, after int64, visit func(serial int64, span window.Span, hidden []byte)) (newest int64, err error) {
+func (db *DB) DeletesSince(ctx context.Context, name string, after int64, visit func(serial int64, span window.Span, hidden []byte)) (newest, clockMs int64, err error) {
 	if !db.HasDeletes() {
-		return 0, nil
+		return 0, 0, nil
 	}
 
 	err = db.readCatalogue(ctx, func(v *view) error {
 		for _, hasStoredSpan := range []bool{false, true} {
 			_, err := wasFound(v.eachDelete(ctx, deleteRange{name, &hasStoredSpan}, func(r *deleteRecord) error {
-				newest = max(newest, r.serial)
+				if r.serial > newest {
+					newest, clockMs = r.serial, r.clockMs
+				}
 				if r.serial <= max(0, after) {
 					return errFound
 				}
@@ -93,7 +95,7 @@ func (db *DB) DeletesSince(ctx context.Context, name string, after int64, visit 
 		}
 		return nil
 	})
-	return newest, err
+	return newest, clockMs, err
 }
 
 // ParseHiddenDeletion decodes a delete of DB.DeletesSince, which is in the form of Deletion.Hide.

@@ -28,20 +28,20 @@ data, --header or --no-header says which.
 Invalid rows are skipped and saved to FILE.rejected.csv; the exit code is then 1. It is
 5 if the cluster rejected rows, in this load or in an earlier one of the same file. Values
 that it may accept later are saved to FILE.refused.jsonl; load that file to add them.
-With --judge-new-rows, the exit code ignores the rows of earlier loads, which suits a
-scheduled load of a growing file.
 
-Loading is idempotent for a week: an interrupted load resumes, and if a file has grown,
-only its new rows are ingested. If other rows repeat stored values or another file of the
-command, or if that cannot be checked, nothing is ingested; --allow-overlap skips this
-check. --again ingests all rows again, so that they count twice. A file whose values
-have all been deleted is loaded once more; if only some have, it is refused.
+A load stores a row only if no earlier load of that name has covered its node and time. So
+an interrupted load resumes, and of a file that has grown, only the new rows are ingested.
+If other rows are covered, nothing is ingested: --only-new skips them, and --allow-overlap
+stores them as further measurements. Rows that have been deleted are left out, with exit
+code 1; --again loads just those. With --judge-new-rows, the exit code ignores the rows of
+earlier loads, which suits a scheduled job.
 
 docs/load.md describes the formats, with examples for k6, JMeter, nginx, psql and
 others.`,
 		Example: `  dmt load rtt.csv.gz --metric rtt_ms
   dmt load rtt.csv --metric rtt_ms --check
   dmt load a.csv b.csv --metric latency_us --time-column when --node-column host --value-column us
+  tail -n 5000 rtt.log | dmt load - --metric rtt_ms --node web-1 --only-new
   dmt load totals.csv --metric latency_ms --count-column count
   dmt load app.log --metric served_ms --node web-1 --value-column duration
   dmt load k6.csv --metric http_ms --node gen-1 --where metric_name=http_req_duration --label-column status`,

@@ -112,7 +112,7 @@ func (o loadTest) through(before func(procedure string) bool) loadTest {
 }
 
 // cutOff runs a load whose requests fail from its nth call of a procedure on.
-func (o loadTest) cutOff(procedure string, n int64, args ...string) {
+func (o loadTest) cutOff(procedure string, n int64, args ...string) (stderr string) {
 	o.t.Helper()
 	var calls atomic.Int64
 	proxy := o.through(func(p string) bool {
@@ -121,9 +121,11 @@ func (o loadTest) cutOff(procedure string, n int64, args ...string) {
 		}
 		return calls.Load() < n
 	})
-	if code, out, _ := runAt(o.t, proxy.addr, cli.Streams{}, append([]string{"load", "--metric", "m", "--timeout", "5s"}, args...)...); code == cli.ExitOK {
+	code, out, stderr := runAt(o.t, proxy.addr, cli.Streams{}, append([]string{"load", "--metric", "m", "--timeout", "1m"}, args...)...)
+	if code == cli.ExitOK {
 		o.t.Fatalf("the load that is cut off succeeds: %s", out)
 	}
+	return stderr
 }
 
 func timeOfRow(row string) string { return row[:strings.IndexByte(row, ',')] }
@@ -136,7 +138,7 @@ func replaceInRows(rows []string, old, replacement string) []string {
 func describeRows(node, from, to string) string {
 	format := func(row string) string {
 		unix, _ := strconv.ParseInt(timeOfRow(row), 10, 64)
-		return time.Unix(unix, 0).Local().Format("2006-01-02 15:04:05 -0700")
+		return time.Unix(unix, 0).UTC().Format(time.RFC3339)
 	}
 	return fmt.Sprintf("node %s from %s to %s", node, format(from), format(to))
 }
@@ -171,6 +173,14 @@ func TestLoad_Rules(t *testing.T) {
 		o.load("clipped", 200, "too_new", o.file(a[200:400], []string{"4000000000,a,/,1\n", "1000000000,a,/,1\n"}))
 		o.load("clipped", 400, "", o.file(a[400:]), o.file(a[:200]))
 
+		// The advice is --only-new unless that would lose a row.
+		o.load("gap", 200, "", o.file(a[:100], a[500:]))
+		o.load("gap", 0, "lacks at least 100 rows", o.file(a[200:300]))
+		o.succeed("gap", 0, "although the cluster lacks them", o.file(a[200:300]), "--only-new")
+		o.load("gap", 100, "", o.file(a[200:300]), "--allow-overlap")
+		o.loadWithInvalidRows("invalid", a, 7)
+		o.load("invalid", 0, "had invalid or rejected rows", o.file(a))
+
 		export := o.text(o.run("export", "together"))
 		if code, _, stderr := runAt(o.t, o.addr, cli.Streams{}, "load", export, "--only-new"); code != cli.ExitFailure || !strings.Contains(stderr, "Export only") {
 			o.t.Errorf("the load of an export into its cluster exits with %d: %s, want a refusal", code, stderr)
@@ -202,6 +212,10 @@ func TestLoad_Rules(t *testing.T) {
 		// The rest must not enter the time of another file.
 		o.load("other", 600, "", o.file(a[:100]), o.file(a[100:]))
 		o.load("other", 0, "covers", o.file(a[:400]))
+
+		if advice := o.cutOff(ingest, 1, o.text("1\n"), "--node", "z", "--at", "now"); !strings.Contains(advice, "within a week, but with --at 2") {
+			o.t.Errorf("the interrupted load prints %s, want its time in the advice", advice)
+		}
 
 		large := slices.Repeat(randomRows("c", time.Hour, 3), 50)
 		o.cutOff(ingest, 2, o.file(large))
@@ -259,7 +273,8 @@ func TestLoad_Rules(t *testing.T) {
 	rule("other flags", func(o loadTest, a, _ []string) {
 		file := o.file(a)
 		o.load("m", 600, "", file, "--node-column", "none", "--node", "typo")
-		o.load("m", 0, "with other flags", o.file(a[:200]))
+		o.load("m", 0, "with other flags", o.file(a, a[:1]))
+		o.load("m", 600, "", o.file(a[:1], randomRows("a", time.Hour, 2)[1:]), "--node-column", "none", "--node", "sensor")
 		o.load("m", 600, "", file, "--node-column", "none", "--node", "copy", "--allow-overlap")
 		o.run("delete", "m", "--yes")
 		o.load("m", 600, "", file)
@@ -305,15 +320,21 @@ func TestLoad_Rules(t *testing.T) {
 		o.load("sides", 100, "", o.file(a[101:], a[100:101]), "--only-new", "--again")
 
 		// A delete of some label sets frees only their rows.
-		mixed := slices.Concat(a[:300], replaceInRows(a[300:], "/cart", "/pay"))
-		o.load("sets", 600, "", o.file(mixed), "--label-column", "route")
+		pay := replaceInRows(a, "/cart", "/pay")
+		o.load("sets", 1200, "", o.file(a, pay), "--label-column", "route")
 		o.run("delete", `sets{route="/pay"}`, "--yes")
-		o.load("sets", 0, "covers", o.file(mixed[300:]))
-		o.load("sets", 300, "", o.file(mixed[300:]), "--label-column", "route")
+		o.load("sets", 0, "covers", o.file(pay))
+		o.load("sets", 0, "covers 600 rows", o.file(pay[1:], a[1:599], a[5:7]), "--label-column", "route")
+		o.load("sets", 600, "", o.file(pay), "--label-column", "route")
 
+		// The second file shares a bucket with the first.
 		o.load(`one{job="x"}`, 600, "", o.file(a))
 		o.run("delete", `one{job="x",only}`, "--yes")
-		o.load(`one{job="x"}`, 600, "", o.file(a), "--label-column", "route")
+		o.load(`one{job="x"}`, 600, "", o.file(a[:305]), o.file(a[305:]), "--label-column", "route")
+
+		o.load(`renamed{env="prod"}`, 600, "", o.file(a))
+		o.run("delete", `renamed{env="prod"}`, "--yes")
+		o.load(`renamed{stage="prod"}`, 600, "", o.file(a))
 	})
 
 	rule("again", func(o loadTest, a, _ []string) {
@@ -359,6 +380,17 @@ func TestLoad_Rules(t *testing.T) {
 		o.cutOff(ingest, 1, o.file(d))
 		o.deleteRows("m", d[0], d[10])
 		o.load("m", 0, "may lack some of 590 rows", o.file(d))
+
+		// A load that had sent all its rows is not in doubt.
+		e := randomRows("e", time.Hour, 5)
+		o.cutOff(dmtv1connect.TrackerWriteLoadsProcedure, 2, o.file(e))
+		o.deleteRows("m", e[0], e[10])
+		o.load("m", 10, "", o.file(e), "--again")
+
+		// Only the run that receives a rejection knows its rows.
+		future := o.file([]string{"4000000000,f,/,1\n"}, slices.Repeat(randomRows("f", time.Hour, 6), 400))
+		o.cutOff(ingest, 12, future)
+		wantExit(o.t, o.addr, cli.ExitRefused, []string{"load", future, "--metric", "m"}, `"in_doubt":"240001"`)
 	})
 
 	rule("corrected rows", func(o loadTest, a, _ []string) {
@@ -368,6 +400,11 @@ func TestLoad_Rules(t *testing.T) {
 		o.load("m", 0, "covers 2 rows", o.edit(rejected, ",/cart,", ",/cart,1"))
 		o.load("m", 0, "covers", o.file(a))
 		o.wantCount("m", 600)
+
+		// The last line of a rotated log lies in the time of the next.
+		rejected = o.loadWithInvalidRows("rotated", slices.Concat(a[:300], replaceInRows(a[302:303], "/cart", "/late")), 300)
+		o.load("rotated", 300, "", o.file(a[300:]))
+		o.load("rotated", 1, "", o.edit(rejected, " xA", ""))
 	})
 
 	rule("refused values", func(o loadTest, a, _ []string) {
@@ -382,6 +419,9 @@ func TestLoad_Rules(t *testing.T) {
 		another := o.text(strings.Replace(string(text), `"retry":"`, `"retry":"X`, 1))
 		wantExit(o.t, o.addr, cli.ExitOK, []string{"load", refused}, `"values":"1"`)
 		wantExit(o.t, o.addr, cli.ExitOK, []string{"load", refused}, `"loaded_before":"1"`)
+		joined := o.text(strings.Replace(string(text), `"retry":"`, `"retry":"X`, 1) + string(text))
+		wantExit(o.t, o.addr, cli.ExitFailure, []string{"load", joined}, "on its own")
+		wantExit(o.t, o.addr, cli.ExitFailure, []string{"load", o.text(strings.Replace(string(text), `"node":"a"`, `"node":"b"`, 1))}, "another version")
 
 		o.deleteRows("m", a[0], a[10])
 		wantExit(o.t, o.addr, cli.ExitFailure, []string{"load", another, "--again"}, `"values":"0"`, `"deleted":"1"`)
@@ -403,7 +443,7 @@ func TestLoad_NeedsOnlyATokenThatMayWrite(t *testing.T) {
 	w.load("m", 0, "covers", o.file(a[1:]))
 	w.load("m", 0, "may not write", o.file(randomRows("b", time.Hour, 2), randomRows("c", time.Hour, 3)))
 
-	o.run("delete", "m", "--node", "a", "--yes", "--token-file", admin)
+	o.run("delete", "m{*}", "--node", "a", "--yes", "--token-file", admin)
 	w.load("m", 600, "", o.file(a), "--label-column", "route", "--again")
 }
 
@@ -448,6 +488,16 @@ func TestLoad_JoinedCoversLeaveTheirGapsFree(t *testing.T) {
 	}
 	o.load("m", 0, "", files...)
 	o.load("m", 0, "covers", o.file([]string{fmt.Sprintf("%d,n7,/,2\n", start+120)}))
+
+	// A deleted row stays so, although its cover is joined with later ones.
+	var rows []string
+	for minute := range int64(9) {
+		for i := range nodes {
+			rows = slices.Insert(rows, 0, fmt.Sprintf("%d,n%d,/,1\n", start+60*minute, i))
+		}
+		o.load("newest_first", nodes, "", o.file(rows), "--only-new", "--judge-new-rows")
+		o.run("delete", "newest_first", "--node", fmt.Sprint("n", minute), "--yes")
+	}
 }
 
 func TestLoad_GoesOnWhenANewMessageAppears(t *testing.T) {
@@ -456,7 +506,7 @@ func TestLoad_GoesOnWhenANewMessageAppears(t *testing.T) {
 	o := loadTest{t: t, addr: addr}
 	a := randomRows("a", time.Hour, 1)
 	log := func(rows ...[]string) string {
-		return o.text("time,node,msg,value\n" + strings.Join(slices.Concat(rows...), ""))
+		return o.text("time,node,type,value\n" + strings.Join(slices.Concat(rows...), ""))
 	}
 	grown := log(a[:300], replaceInRows(a[300:], "/cart", "failed"))
 

@@ -163,7 +163,8 @@ func join(a, b *dmtv1.Cover) *dmtv1.Cover {
 	if a.GetFile() == b.GetFile() && a.GetSource() == b.GetSource() {
 		c.Source, c.File = a.GetSource(), a.GetFile()
 	}
-	c.IsSparse = c.GetFile() == 0
+	c.SerialsBefore = c.GetSerial() - min(a.GetSerial()-a.GetSerialsBefore(), b.GetSerial()-b.GetSerialsBefore())
+	c.IsSparse = c.GetFile() == 0 || c.GetSerialsBefore() > 0
 	if a.GetLabelNames() == b.GetLabelNames() {
 		c.LabelNames = a.GetLabelNames()
 	}

@@ -5,6 +5,7 @@ package clienthook
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -43,8 +44,11 @@ var CheckClock func(recorder any)
 const LoadChunkValues = 20_000
 
 // PinLoad gives load, a new *client.Load, the settings of its first run. The cluster rejects a batch if it does not know
-// the producer although clockMs is over a week ago.
-var PinLoad func(load any, clockMs int64, chunkValues int)
+// the producer although clockMs is over a week ago. With onlyChecks, the load fails in place of sending a new batch.
+var PinLoad func(load any, clockMs int64, chunkValues int, onlyChecks bool)
+
+// ErrLoadUnfinished is the error of such a load.
+var ErrLoadUnfinished = errors.New("the earlier runs have not sent all batches")
 
 // AwaitLoad collects the results of the batches that load, an abandoned *client.Load, has in flight.
 var AwaitLoad func(load any)

@@ -133,7 +133,7 @@ func (s *Service) readLedger(ctx context.Context, req *dmtv1.ReadLoadsRequest, s
 	if req.DeletesAfter != nil {
 		after = req.GetDeletesAfter()
 	}
-	res.Serial, err = s.node.Store().DeletesSince(ctx, name, after, func(serial int64, deleted window.Span, hidden []byte) {
+	res.Serial, res.DeletedMs, err = s.node.Store().DeletesSince(ctx, name, after, func(serial int64, deleted window.Span, hidden []byte) {
 		if deleted.Overlaps(span) {
 			res.Deletes = append(res.Deletes, &dmtv1.PastDelete{Serial: serial, Deletion: hidden})
 		}
@@ -171,18 +171,18 @@ func (s *Service) addBuckets(ctx context.Context, req *dmtv1.ReadLoadsRequest, s
 		}
 
 		return func(node int, bucket window.Span) {
-			isAccounted, isInSparse := false, false
+			isAccounted, isCovered := false, false
 			for _, c := range res.GetNodes()[node].GetCovers() {
 				if ledger.SpanOf(c).Overlaps(bucket) {
 					isAccounted = isAccounted || ledger.HasAll(labels, c.GetLabels())
-					isInSparse = isInSparse || c.GetIsSparse()
+					isCovered = true
 				}
 			}
 
 			if !isAccounted {
 				others[node] = spanset.Add(others[node], bucket)
 			}
-			if isInSparse {
+			if isCovered {
 				filled[node] = spanset.Add(filled[node], bucket)
 			}
 		}

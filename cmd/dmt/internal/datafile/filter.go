@@ -26,7 +26,6 @@ type rowFilter struct {
 
 	// the first column of either sort in which a series has had two quantities, or nil
 	certainMix, doubtfulMix *quantityNameColumn
-	seriesBuf               []byte
 }
 
 // whereCondition combines all --where flags for one column.
@@ -57,10 +56,10 @@ type quantityNameColumn struct {
 
 // quantityNames holds the cells that one column has had.
 type quantityNames struct {
-	firstBySeries map[string]string // keyed by the metric and the node; see recordQuantity
-	sizeBytes     int               // of firstBySeries
-	examples      []string          // distinct; once a series is mixed, they begin with its two cells
-	mixedLine     int               // first line that gave a series a second quantity, or 0
+	firstByNode map[string]string // see recordQuantity
+	sizeBytes   int               // of firstByNode
+	examples    []string          // distinct; once a node is mixed, they begin with its two cells
+	mixedLine   int               // first line that gave a node a second quantity, or 0
 }
 
 // maxQuantityNamesBytes bounds the memory of a quantityNames, and holds about 100,000 series. All further ones count as
@@ -191,7 +190,7 @@ func (s *rowFilter) findQuantityNameColumns(f *fileFormat, labels []labelColumn)
 
 		key := canonicalName(f.columnNames[i])
 		if s.quantityNamesByColumn[key] == nil {
-			s.quantityNamesByColumn[key] = &quantityNames{firstBySeries: map[string]string{}}
+			s.quantityNamesByColumn[key] = &quantityNames{firstByNode: map[string]string{}}
 		}
 		s.quantityNameColumns = append(s.quantityNameColumns, quantityNameColumn{
 			columnIndex: i,
@@ -242,25 +241,23 @@ func (s *rowFilter) matchAndRecord(cells []string) bool {
 	return ok
 }
 
-// recordQuantity sets certainMix or doubtfulMix if a row measures something else than the first row of its series,
-// according to columns such as "metric". A series is a label set on one node. For a column that certainly names the
-// quantity it spans all nodes, because a query merges them.
+// recordQuantity sets certainMix or doubtfulMix if a row measures something else than the first row of its node,
+// according to columns such as "metric". A column that certainly names the quantity is compared across all nodes.
 func (s *rowFilter) recordQuantity(row *Row, cells []string, valueColumn int) {
 	for i := range s.quantityNameColumns {
 		column := &s.quantityNameColumns[i]
 		seen := column.seen
 		cell := strings.TrimSpace(cells[column.columnIndex])
 
-		series := append(s.seriesBuf[:0], row.Metric...)
-		if !column.isCertain {
-			series = append(append(series, 0xff), row.Node...) // that byte cannot occur in valid UTF-8
+		node := row.Node
+		if column.isCertain {
+			node = ""
 		}
-		s.seriesBuf = series
 
-		first, isKnown := seen.firstBySeries[string(series)]
+		first, isKnown := seen.firstByNode[node]
 		if !isKnown && seen.sizeBytes > maxQuantityNamesBytes {
-			series = nil
-			first, isKnown = seen.firstBySeries[""]
+			node = ""
+			first, isKnown = seen.firstByNode[""]
 		}
 		if cell == first {
 			continue
@@ -279,15 +276,15 @@ func (s *rowFilter) recordQuantity(row *Row, cells []string, valueColumn int) {
 			continue
 		case column.isCertain && len(seen.examples) == 1 && isNextNumber(firstOfFile, cell):
 			// A column "measurement" may number the rows. Forget the number before.
-			clear(seen.firstBySeries)
+			clear(seen.firstByNode)
 			seen.sizeBytes = 0
 			seen.examples[0] = cell
 			isKnown = false
 		}
 
 		if !isKnown {
-			seen.firstBySeries[string(series)] = strings.Clone(cell) // the cell would keep its whole line in memory
-			seen.sizeBytes += 128 + len(series) + len(cell)
+			seen.firstByNode[strings.Clone(node)] = strings.Clone(cell) // the cell would keep its whole line in memory
+			seen.sizeBytes += 128 + len(node) + len(cell)
 		} else if seen.mixedLine == 0 {
 			seen.mixedLine = row.Line
 			seen.examples = []string{first}

@@ -81,15 +81,13 @@ func TestRead_ReturnsAllRowsBeforeMixedError(t *testing.T) {
 	wantError(t, text, Options{}, `line 3: the column "msg" has "done", "failed", which would be mixed in one metric: `+
 		"if they are one measurement, add --label-column none; otherwise choose one, as with --where msg=failed")
 
-	byStatus := Options{Metric: "m", LabelColumns: []string{"status"}}
-	wantWarning(t, text, byStatus, "")
-	wantError(t, text+line("retried", 500), byStatus, `line 2004: the column "msg" has "failed", "retried", which`)
+	wantError(t, text, Options{Metric: "m", LabelColumns: []string{"status"}}, `line 3: the column "msg"`)
 
 	wantError(t, csvTable("time,host,value,type,count", "a,1,x,2", "a,2,y,3"), Options{}, "--count-column count")
 	wantError(t, csvTable("time,host,value,type,metric", "a,1,x,cpu", "a,2,y,cpu", "a,3,y,mem"), Options{}, "--where metric=mem")
 }
 
-func TestRead_ComparesMeasurementsWithinASeries(t *testing.T) {
+func TestRead_ComparesMeasurementsWithinANode(t *testing.T) {
 	for _, column := range []string{"sensor", "type", "name"} {
 		text := csvTable("time,host,value,"+column, "a,1,x", "b,2,y", "a,3,x", "b,4,y")
 		wantWarning(t, text, Options{}, "")
@@ -99,11 +97,11 @@ func TestRead_ComparesMeasurementsWithinASeries(t *testing.T) {
 	}
 	wantError(t, csvTable("time,web-1,web-2,name", "1,2,x", "1,2,y"), Options{Wide: true}, "--where name=y")
 
-	// These columns name the measurement, whichever node has it. Only a label keeps their rows apart.
+	// These columns name the measurement, whichever node or label set has it.
 	for _, column := range []string{"metric", "variable"} {
 		text := csvTable("time,host,value,group,"+column, "a,1,c,cpu", "b,2,m,memory")
 		wantError(t, text, Options{}, "--where "+column+"=memory")
-		wantWarning(t, text, Options{Metric: "m", LabelColumns: []string{"group"}}, "")
+		wantError(t, text, Options{Metric: "m", LabelColumns: []string{"group"}}, "--where "+column+"=memory")
 	}
 	numbered := csvTable("time,host,value,group,measurement", "a,1,x,1", "a,1,y,1", "a,1,x,2", "a,1,y,2", "a,1,x,3")
 	wantWarning(t, numbered, Options{Metric: "m", LabelColumns: []string{"group"}}, "")
@@ -111,7 +109,7 @@ func TestRead_ComparesMeasurementsWithinASeries(t *testing.T) {
 
 // Beyond the limit of memory, further nodes are compared with each other, so that none has two measurements unnoticed.
 func TestRecordQuantity_BoundsItsMemory(t *testing.T) {
-	seen := &quantityNames{firstBySeries: map[string]string{}}
+	seen := &quantityNames{firstByNode: map[string]string{}}
 	filter := rowFilter{quantityNameColumns: []quantityNameColumn{{seen: seen}}}
 	const nodes = 200
 	long := strings.Repeat("x", 2*maxQuantityNamesBytes/nodes)
@@ -120,8 +118,8 @@ func TestRecordQuantity_BoundsItsMemory(t *testing.T) {
 	}
 	filter.recordQuantity(&Row{Line: nodes + 1, Node: fmt.Sprint(nodes - 1)}, []string{"y"}, -1)
 
-	if len(seen.firstBySeries) > nodes/2+1 || seen.mixedLine != nodes+1 {
-		t.Errorf("%d series are kept, and line %d is mixed; want at most %d, and line %d", len(seen.firstBySeries), seen.mixedLine, nodes/2+1, nodes+1)
+	if len(seen.firstByNode) > nodes/2+1 || seen.mixedLine != nodes+1 {
+		t.Errorf("%d nodes are kept, and line %d is mixed; want at most %d, and line %d", len(seen.firstByNode), seen.mixedLine, nodes/2+1, nodes+1)
 	}
 }
 

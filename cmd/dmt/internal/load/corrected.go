@@ -1,11 +1,10 @@
 package load
 
 import (
+	"cmp"
 	"slices"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
-	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // Corrected rows lie in the time of their original, and may arrive in any order: in several rounds of FILE.rejected.csv,
@@ -69,7 +68,7 @@ func (p *plan) fateOfCorrected(r *row) (_ fate, ok bool) {
 	return isCovered, hasOtherVersion && r.number > p.known
 }
 
-// mayEnter reports whether a cover is that of the original of a corrected row, or that of corrections that are listed.
+// mayEnter reports whether a cover is that of the original of a corrected row, of the file after that, or of corrections that are listed.
 func (p *plan) mayEnter(c *cover, r *row) bool {
 	isRejected, line := p.file.RecordedSource() != "", p.file.originalLine(r)
 	if c.GetSource() == p.file.sourceID() && p.source.file(c.GetFile()).GetHasOriginalLines() {
@@ -81,7 +80,8 @@ func (p *plan) mayEnter(c *cover, r *row) bool {
 
 	for _, original := range p.source.GetFiles() {
 		invalid := original.GetInvalidLines()
-		if len(invalid) == 0 || knownRows(original) == 0 || c.GetFile() != 0 && c.GetFile() != original.GetId() {
+		isInSeam := c.GetSource() != p.file.sourceID() && r.unix < c.GetFileFrom()+seamSeconds
+		if len(invalid) == 0 || knownRows(original) == 0 || c.GetFile() != 0 && c.GetFile() != original.GetId() && !isInSeam {
 			continue
 		}
 
@@ -90,7 +90,7 @@ func (p *plan) mayEnter(c *cover, r *row) bool {
 		isInvalid := line == 0 || hasUnlisted || slices.Contains(invalid, uint32(line))
 		if isInvalid && p.deletes.newest(r) <= original.GetSegments()[0].GetSerial() {
 			// The next file has a seam with the original, and so with its corrections.
-			p.fileSpan = spanset.Enclosing(p.fileSpan, window.Span{From: c.GetFileFrom(), To: c.GetFileTo()})
+			p.fileSpan.From = min(p.fileSpan.From, cmp.Or(c.GetFileFrom(), p.fileSpan.From))
 			return true
 		}
 	}

@@ -65,7 +65,7 @@ type nodePlan struct {
 
 	sent        window.Span
 	first, last edge
-	leftOut     spanset.Set // the deleted time of other loads in which the file has rows
+	leftOut     []int64 // the times of new rows in the deleted time of other loads
 	extents     *[fateCount]extent
 
 	lastUnix     int64
@@ -121,12 +121,6 @@ func (n *nodePlan) add(r *row, final fate, isCoverable bool) {
 	}
 }
 
-func (n *nodePlan) leaveOut(r *row, final fate) {
-	if final == isDeleted {
-		n.leftOut = spanset.Add(n.leftOut, r.span())
-	}
-}
-
 // newCovers returns the covers that the load adds to the node, or none if it sends no row there.
 func (n *nodePlan) newCovers() []*dmtv1.Cover {
 	if n.sent.Empty() {
@@ -152,6 +146,7 @@ type cover struct {
 	span window.Span
 
 	isUnfinished bool
+	hasHoles     bool // the load had invalid or rejected rows
 	isSeam       bool
 	// onlyMetric is the only label set of the load, if it has one and the file tells it. Otherwise it is empty.
 	onlyMetric string
@@ -189,14 +184,16 @@ func (p *plan) readCovers(ctx context.Context) error {
 			for k, i := range chunk {
 				p.addCovers(&p.nodes[i], res.GetNodes()[k], req.GetName())
 				for _, c := range p.nodes[i].covers {
-					oldest = min(oldest, c.GetSerial())
+					oldest = min(oldest, c.GetSerial()-c.GetSerialsBefore())
 
 					if _, ok := sources[c.GetSource()]; !ok && c.GetFile() != 0 {
 						if sources[c.GetSource()], err = p.readSource(ctx, req.GetName(), c.GetSource()); err != nil {
 							return err
 						}
 					}
-					c.isUnfinished = c.GetFile() != 0 && mayLackRows(sources[c.GetSource()].file(c.GetFile()))
+					loaded := sources[c.GetSource()].file(c.GetFile())
+					c.isUnfinished = mayLackRows(loaded)
+					c.hasHoles = len(loaded.GetInvalidLines()) > 0 || slices.ContainsFunc(loaded.GetSegments(), func(s *dmtv1.Segment) bool { return s.GetRefused() > 0 })
 				}
 			}
 		}
@@ -206,7 +203,7 @@ func (p *plan) readCovers(ctx context.Context) error {
 
 func (p *plan) addCovers(n *nodePlan, read *dmtv1.NodeCovers, name string) {
 	n.version, n.others = read.GetVersion(), read.GetOthers()
-	for _, run := range read.GetFilled() {
+	for _, run := range slices.Concat(read.GetFilled(), n.others) {
 		n.filled = spanset.Add(n.filled, ledger.SpanOf(run))
 	}
 	for _, other := range n.others {
@@ -351,10 +348,14 @@ func (p *plan) findCover(r *row) fate {
 			continue
 		}
 
+		// The buckets do not show the rows of the command's own files, nor all those of an unfinished load.
+		otherFile := p.trial.nameByFileID[c.GetFile()]
+		isEmpty := otherFile == "" && !c.isUnfinished && !spanset.Overlaps(n.filled, r.span())
+
 		switch {
-		case p.isFreed(c, r):
+		case p.isFreed(c, r), isEmpty && p.deletes.newestOfAnyLabels(r) > c.GetSerial()-c.GetSerialsBefore():
 			found[isDeleted] = true
-		case c.GetIsSparse() && !spanset.Overlaps(n.filled, r.span()):
+		case isEmpty && c.GetIsSparse():
 		case c.identical[r.number] && !c.isUnfinished:
 			return isIdentical
 		case c.identical[r.number]:
@@ -369,13 +370,16 @@ func (p *plan) findCover(r *row) fate {
 			found[isUnfinished] = true
 		case c.GetIsOther() || c.GetIsSparse():
 			found[isInBucket] = true
+		case isEmpty:
+			found[isInGap] = true
 		default:
 			found[isCovered] = true
-			p.coveredBy = cmp.Or(p.coveredBy, p.trial.nameByFileID[c.GetFile()])
+			p.coveredBy = cmp.Or(p.coveredBy, otherFile)
+			p.coverHasHoles = p.coverHasHoles || c.hasHoles
 		}
 	}
 
-	for _, f := range [...]fate{isUnfinished, isCovered, isInBucket, isBeside, isInSeam, isSent, isDeleted} {
+	for _, f := range [...]fate{isUnfinished, isCovered, isInBucket, isInGap, isBeside, isInSeam, isSent, isDeleted} {
 		if found[f] {
 			return f
 		}

@@ -25,7 +25,8 @@ type deleteIndex struct {
 	byMetric  map[int][]*deleteGroup
 	ofAnyNode []*deleteGroup
 
-	bySeries map[seriesKey][]*deleteGroup // a cache
+	bySeries  map[seriesKey][]*deleteGroup // a cache
+	anyLabels *deleteIndex                 // has the same deletes as if each selected its whole name
 }
 
 // seriesKey is a node of the file with a metric. The empty metric stands for all label sets of the node's name.
@@ -61,11 +62,14 @@ func (l *loader) fetchDeletes(ctx context.Context, f *loadFile, span window.Span
 	}
 
 	found = slices.DeleteFunc(found, func(d *dmtv1.PastDelete) bool { return d.GetSerial() > last })
-	x, err := newDeleteIndex(f, found)
+	x, err := newDeleteIndex(f, found, false)
+	if err == nil {
+		x.anyLabels, err = newDeleteIndex(f, found, true)
+	}
 	return x, newest, err
 }
 
-func newDeleteIndex(f *loadFile, deletes []*dmtv1.PastDelete) (*deleteIndex, error) {
+func newDeleteIndex(f *loadFile, deletes []*dmtv1.PastDelete, ignoresLabels bool) (*deleteIndex, error) {
 	if len(deletes) == 0 {
 		return new(deleteIndex), nil
 	}
@@ -87,6 +91,9 @@ func newDeleteIndex(f *loadFile, deletes []*dmtv1.PastDelete) (*deleteIndex, err
 		deletion, err := storage.ParseHiddenDeletion(d.GetDeletion())
 		if err != nil {
 			return nil, fmt.Errorf("decode a past delete: %w", err)
+		}
+		if ignoresLabels {
+			deletion.Metric = window.Metric(deletion.Metric).Name() + "{*}"
 		}
 		filter.AddNumbered(deletion, d.GetSerial())
 	}
@@ -153,6 +160,14 @@ func (x *deleteIndex) newestWith(metric string, r *row) int64 {
 		return 0
 	}
 	return x.search(seriesKey{metric, r.node}, r.unix, x.ofAnyNode)
+}
+
+// newestOfAnyLabels is newest for the deletes of the row's node and time, whatever labels they select.
+func (x *deleteIndex) newestOfAnyLabels(r *row) int64 {
+	if x.anyLabels == nil {
+		return 0
+	}
+	return x.anyLabels.newestWith("", r)
 }
 
 func (x *deleteIndex) search(series seriesKey, t int64, unlisted []*deleteGroup) (serial int64) {

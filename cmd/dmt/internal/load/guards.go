@@ -1,11 +1,11 @@
 package load
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -19,58 +19,56 @@ const unitRecordID = 1
 // minUntimedRows is the size from which rule 7 applies to a file without times. A few bare numbers recur by chance.
 const minUntimedRows = 10
 
-// checkFile applies the rules that concern a file as a whole. It returns the records to write with its load.
-func (p *plan) checkFile(ctx context.Context) (records []*dmtv1.LoadRecord, _ error) {
-	reading, err := p.checkReading(ctx)
-	if err != nil {
-		return nil, err
-	}
-	unit, err := p.checkUnit()
-	return slices.DeleteFunc([]*dmtv1.LoadRecord{reading, unit}, func(r *dmtv1.LoadRecord) bool { return r == nil }), err
+func (f *loadFile) readingID() uint64 {
+	return xxhash.Sum64String(fmt.Sprint("reading ", f.metric, f.firstLineHash))
 }
 
-// checkReading refuses a file whose first lines were loaded as other rows (rule 7). It returns their new record, or nil.
-func (p *plan) checkReading(ctx context.Context) (*dmtv1.LoadRecord, error) {
+// checkReading refuses a file that begins with the lines of a load, and reads them otherwise (rule 7).
+func (p *plan) checkReading(ctx context.Context) error {
 	f, at := p.file, p.args.fileOptions.At
 	isUntimed := !at.IsZero() && f.earliestTime == at.Unix() && f.latestTime == at.Unix()
-	if p.known > 0 || f.HasSketches() || isUntimed && f.rowCount < minUntimedRows {
-		return nil, nil
-	}
 
 	var earlier dmtv1.Reading
 	if err := decodeRecord(p.reading, &earlier); err != nil {
-		return nil, err
+		return err
+	}
+	rows, span := int(earlier.GetRows()), window.Span{From: earlier.GetFrom(), To: earlier.GetTo()}
+	if p.known > 0 || p.args.allowOverlap || earlier.GetSource() == f.sourceID() || span.Empty() || isUntimed && rows < minUntimedRows {
+		return nil
 	}
 
-	if earlier.GetFrom() < earlier.GetTo() && !bytes.Equal(earlier.GetContent(), f.reading.GetContent()) && !p.args.allowOverlap {
-		res, err := p.read(ctx, &dmtv1.ReadLoadsRequest{Name: f.nodes[0].name, From: earlier.GetFrom(), To: earlier.GetTo(), DeletesAfter: &earlier.Serial})
-		if err != nil {
-			return nil, err
-		}
-		if len(res.GetDeletes()) == 0 {
-			return nil, cli.Failuref("its first lines were loaded into %s with other flags, as rows from %s to %s, so nothing new was ingested. "+
-				"If that load was wrong, see Correcting a load in docs/load.md. If these are other measurements, add --allow-overlap",
-				f.metric, p.args.Time(earlier.GetFrom()), p.args.Time(earlier.GetTo()-1))
-		}
+	var sum uint64
+	if err := f.rows.each(ctx, 0, rows, func(r *row) error { sum += r.lineHash; return nil }); err != nil || sum != earlier.GetSum() {
+		return err
 	}
 
-	f.reading.Serial = p.serial
-	return encodeRecord(p.reading, f.reading, true), nil
+	res, err := p.read(ctx, &dmtv1.ReadLoadsRequest{Name: f.nodes[0].name, From: span.From, To: span.To, DeletesAfter: &earlier.Serial})
+	if err != nil || len(res.GetDeletes()) > 0 {
+		return err
+	}
+	return cli.Failuref("its lines were loaded into %s with other flags, as %s %s, so nothing new was ingested. If that load was wrong, "+
+		"see Correcting a load in docs/load.md. If these are other measurements, add --allow-overlap",
+		f.metric, cli.Count(uint64(rows), "row"), p.describeSpan(span))
 }
 
-// checkUnit refuses a file that would give a name values of different units (rule 8). It returns the name's new record,
-// or nil.
-func (p *plan) checkUnit() (*dmtv1.LoadRecord, error) {
+func (p *plan) newReading() *dmtv1.LoadRecord {
+	f := p.file
+	reading := &dmtv1.Reading{Source: f.sourceID(), Rows: uint64(f.rowCount), Sum: f.lineHashSum, From: f.span.From, To: f.span.To, Serial: p.serial}
+	return encodeRecord(p.reading, reading, true)
+}
+
+// checkUnit refuses a file that would give a name values of different units (rule 8), or else plans to record its unit.
+func (p *plan) checkUnit() error {
 	const advice = "end the name of the metric in a unit such as _ms, to which all durations are converted"
 	metric := window.Metric(p.file.metric)
 	text, isGuess := p.file.Unit()
 	if text == "" || units.InName(metric.Name()).Known != "" {
-		return nil, nil
+		return nil
 	}
 
 	var earlier dmtv1.StatedUnit
 	if err := decodeRecord(p.unit, &earlier); err != nil {
-		return nil, err
+		return err
 	}
 
 	// Queries keep the label sets that state a unit apart.
@@ -85,22 +83,22 @@ func (p *plan) checkUnit() (*dmtv1.LoadRecord, error) {
 	own := units.OfWord(text)
 	switch {
 	case units.Differ(stated, own) && isGuess:
-		return nil, cli.Usagef("most of its values are in %s, but those of %s in %s: add --unit %[3]s", own.Symbol, owner, cmp.Or(stated.Symbol, stated.Code))
+		return cli.Usagef("most of its values are in %s, but those of %s in %s: add --unit %[3]s", own.Symbol, owner, cmp.Or(stated.Symbol, stated.Code))
 	case units.Differ(stated, own):
-		return nil, cli.Usagef("it is in %s, but %s in %s: give each unit a --metric of its own, or %s", own.Symbol, owner, cmp.Or(stated.Symbol, stated.Code), advice)
+		return cli.Usagef("it is in %s, but %s in %s: give each unit a --metric of its own, or %s", own.Symbol, owner, cmp.Or(stated.Symbol, stated.Code), advice)
 	case stated == own:
-		return nil, nil
+		return nil
 	case isGuess && p.known == 0:
 		// A job that is already loading into the name must go on.
 		doubt := fmt.Sprintf("the values have several units, and the most frequent one (%s) may differ between files: %s, or give a unit such as --unit ms", text, advice)
 		if !p.nameHasValues {
-			return nil, cli.Usagef("%s", doubt)
+			return cli.Usagef("%s", doubt)
 		}
 		p.unitWarning = doubt + " with the unit of the metric's other values"
 	}
 
-	if metric.Unit() != "" {
-		return nil, nil
+	if metric.Unit() == "" {
+		p.records = append(p.records, encodeRecord(p.unit, &dmtv1.StatedUnit{Unit: text}, false))
 	}
-	return encodeRecord(p.unit, &dmtv1.StatedUnit{Unit: text}, false), nil
+	return nil
 }

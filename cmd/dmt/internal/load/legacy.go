@@ -2,10 +2,13 @@ package load
 
 import (
 	"context"
+	"fmt"
 	stdhash "hash"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -25,6 +28,7 @@ import (
 //	deriveID("done", H(n))      rows 1 to n have been sent
 //	deriveID("block", H(n))     a load ends within legacyBlockRows after row n, which is a multiple of that
 //	deriveID("rejected", ID)    the cluster has rejected values of that load or done marker
+//	deriveID("rejected bit I", ID)    bit I of their number is set, if there is deriveID("counted", ID) too
 //	deriveID("reloaded", ID)    it has accepted them since
 const (
 	legacyBlockRows   = 800
@@ -131,18 +135,38 @@ func (l *loader) findLegacyLoads(ctx context.Context, f *loadFile) (found []lega
 	return nil, nil
 }
 
-// mayHaveLegacyLoad reports whether a new file meets values that no record explains.
+// mayHaveLegacyLoad reports whether a new file meets values that no record explains, or may have met them until a delete.
 func (p *plan) mayHaveLegacyLoad() bool {
 	f := p.file
 	if p.own != nil || p.client == nil {
 		return false
 	}
-	if id := f.metrics[0].retryID; id != "" {
-		return !strings.Contains(id, ".")
+	if f.isRefused() {
+		return !strings.Contains(f.source, ".")
 	}
-	return slices.ContainsFunc(p.nodes, func(n nodePlan) bool {
+	return p.hasRecentDelete || slices.ContainsFunc(p.nodes, func(n nodePlan) bool {
 		return slices.ContainsFunc(n.covers, func(c *cover) bool { return c.GetIsOther() })
 	})
+}
+
+// fetchLegacySegment returns the outcome of a load as far as its markers tell it.
+func (l *loader) fetchLegacySegment(ctx context.Context, load legacyLoad) (*dmtv1.Segment, error) {
+	ids := []contentID{deriveID("rejected", load.id), deriveID("reloaded", load.id), deriveID("counted", load.id)}
+	for bit := range 64 {
+		ids = append(ids, deriveID(fmt.Sprint("rejected bit ", bit), load.id))
+	}
+	known, err := l.fetchMarkers(ctx, ids)
+
+	s := &dmtv1.Segment{End: uint64(load.end)}
+	if known[ids[0]] && !known[ids[1]] {
+		for bit, id := range ids[3:] {
+			if known[id] {
+				s.Refused |= 1 << bit
+			}
+		}
+		s.IsInDoubt, s.Refused = !known[ids[2]], max(1, s.GetRefused())
+	}
+	return s, err
 }
 
 // adoptLegacyLoad enters the loads of 0.11.0 in the ledger, and then returns errChanged. It returns nil if there are none.
@@ -156,33 +180,35 @@ func (p *plan) adoptLegacyLoad(ctx context.Context) error {
 		return err
 	}
 
-	var ids []contentID
-	for _, load := range found {
-		ids = append(ids, deriveID("rejected", load.id), deriveID("reloaded", load.id))
-	}
-	known, err := p.fetchMarkers(ctx, ids)
-	if err != nil {
+	// The serial 0 lets the deletes since the upgrade apply.
+	if err := p.needDeletes(ctx, 0); err != nil {
 		return err
 	}
-
-	// The serial 0 lets the deletes since the upgrade apply.
-	last, start := found[len(found)-1], 0
 	p.serial = 0
+
+	last := found[len(found)-1]
 	p.loaded = &dmtv1.LoadedFile{Id: newFileID(), Rows: uint64(last.end), Content: last.content[:], CutContent: last.cutContent, AdoptedLine: uint64(last.line)}
 	for _, load := range found {
-		s := &dmtv1.Segment{End: uint64(load.end)}
-		if known[deriveID("rejected", load.id)] && !known[deriveID("reloaded", load.id)] {
-			s.IsInDoubt, s.Refused = true, 1
+		s, err := p.fetchLegacySegment(ctx, load)
+		if err != nil {
+			return err
+		}
+
+		// Most loads have no done marker. But each has finished the previous one before it began.
+		if start := uint64(knownRows(p.loaded)); load.end == last.end && !load.isDone {
+			claim := &dmtv1.Claim{Producer: load.id[:], ClockMs: p.clockMs, ChunkValues: legacyChunkValues, Start: start, Runs: []uint64{s.GetEnd() - start}}
+			sender := p.newSender(f, p.source, &dmtv1.LoadedFile{Claim: claim})
+			if err := sender.resume(ctx); err != nil {
+				return err
+			}
+
+			// Only a finished load has counted its rejections.
+			if s.GetRefused() == 0 || s.GetIsInDoubt() {
+				s.IsInDoubt = s.GetIsInDoubt() || sender.isInDoubt
+				s.Refused += cli.Counts(sender.stats.Refused).Total() + min(1, sender.stats.InDoubt)
+			}
 		}
 		p.loaded.Segments = append(p.loaded.Segments, s)
-
-		// A load ended the previous one before it began. To finish the last, it may only need its done marker.
-		if load.end == last.end && !last.isDone {
-			p.send = rowSetOfRuns(start, []uint64{uint64(last.end - start)}, last.end)
-			p.loaded.Claim = p.newClaim(last.id)
-			p.loaded.Claim.ChunkValues = legacyChunkValues
-		}
-		start = load.end
 	}
 
 	if err := p.coverRows(ctx, new(rowSetOfRuns(0, []uint64{uint64(last.end)}, last.end))); err != nil {
@@ -193,6 +219,18 @@ func (p *plan) adoptLegacyLoad(ctx context.Context) error {
 		p.fileSpan = spanset.Enclosing(p.fileSpan, n.sent)
 	}
 	p.loaded.AdoptedTo = p.fileSpan.To
+
+	// A delete before the upgrade has no serial, so only an empty bucket shows it.
+	keptFrom := cutoffOfRules(p.retentionRules, f.nodes[0].name, time.Now().Add(window.MaxFuture).Unix())
+	err = f.rows.each(ctx, 0, last.end, func(r *row) error {
+		s := p.loaded.GetSegments()[segmentOf(p.loaded, r)]
+		isMissing := p.isCoverable(r) && r.unix >= keptFrom && !spanset.Overlaps(p.nodes[r.node].filled, r.span())
+		s.IsInDoubt = s.GetIsInDoubt() || isMissing && s.GetRefused() == 0 && p.deletes.newest(r) == 0
+		return nil
+	})
+	if err != nil {
+		return err
+	}
 
 	if _, err := p.claim(ctx); err != nil {
 		return err

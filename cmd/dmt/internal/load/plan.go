@@ -11,9 +11,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -45,6 +47,7 @@ const (
 
 	isCovered
 	isUnfinished // it is covered by a load that may not have stored it
+	isInGap      // it is covered, although its bucket has no values
 	isInBucket   // it is covered as far as the buckets tell
 
 	fateCount
@@ -57,11 +60,15 @@ type plan struct {
 	*loader
 	file *loadFile
 
-	serial        int64
-	clockMs       int64
-	nameHasValues bool
-	source        source
-	reading, unit *dmtv1.LoadRecord
+	// isContended is true if a claim has failed. The files of many nodes may compete for one reading, which is then left.
+	isContended bool
+
+	serial          int64
+	clockMs         int64
+	nameHasValues   bool
+	hasRecentDelete bool // the name had one within a week, and after the first row
+	source          source
+	reading, unit   *dmtv1.LoadRecord
 
 	// own has the earlier loads of the file, which have dealt with known rows. It is nil for a new file.
 	own         *dmtv1.LoadedFile
@@ -77,14 +84,15 @@ type plan struct {
 	fileSpan window.Span
 	nodes    []nodePlan // for each of the file's nodes
 
-	start       int // the number of rows that were loaded, and need no look
-	send        rowSet
-	firstLine   int // of the rows to send
-	values      [fateCount]uint64
-	segments    []segmentTally // for each of own's
-	coveredBy   string         // another file of the command that covers rows
-	unitWarning string
-	leavesOut   bool // a new row is neither sent nor stored
+	start         int // the number of rows that were loaded, and need no look
+	send          rowSet
+	firstLine     int // of the rows to send
+	values        [fateCount]uint64
+	segments      []segmentTally // for each of own's
+	coveredBy     string         // another file of the command that covers rows
+	coverHasHoles bool           // a load that covers rows had invalid or rejected ones
+	unitWarning   string
+	leavesOut     bool // a new row is neither sent nor stored
 
 	// The changes to the ledger. There are none if loaded is nil.
 	loaded  *dmtv1.LoadedFile
@@ -96,12 +104,13 @@ type segmentTally struct{ deleted, inDoubt int }
 
 // readPlan begins a plan with the records of a file.
 func (l *loader) readPlan(ctx context.Context, f *loadFile) (*plan, error) {
-	res, err := l.read(ctx, &dmtv1.ReadLoadsRequest{Name: f.nodes[0].name, RecordIds: []uint64{f.sourceID(), f.readingID, unitRecordID}})
+	res, err := l.read(ctx, &dmtv1.ReadLoadsRequest{Name: f.nodes[0].name, RecordIds: []uint64{f.sourceID(), f.readingID(), unitRecordID}})
 	if err != nil {
 		return nil, err
 	}
 
 	p := &plan{loader: l, file: f, serial: res.GetSerial(), clockMs: res.GetClockMs(), nameHasValues: res.GetNameHasValues(), fileSpan: f.span}
+	p.hasRecentDelete = res.GetDeletedMs() > max(1000*f.earliestTime, p.clockMs-storage.SeenHorizon.Milliseconds())
 	p.reading, p.unit = res.GetRecords()[1], res.GetRecords()[2]
 	if p.source, err = decodeSource(res.GetRecords()[0]); err != nil {
 		return nil, err
@@ -191,10 +200,8 @@ func (p *plan) survey(ctx context.Context) error {
 	for _, c := range p.source.GetCorrected() {
 		after = min(after, c.GetSerial())
 	}
-	for _, m := range f.metrics {
-		if serial, isRefused := serialOfRetryID(m.retryID); isRefused {
-			after = min(after, serial)
-		}
+	if f.isRefused() {
+		after = min(after, f.refusedSerial())
 	}
 	if err := p.needDeletes(ctx, after); err != nil {
 		return err
@@ -234,11 +241,11 @@ func (p *plan) checkUnchanged(ctx context.Context) error {
 
 // isCoverable reports whether covers concern a row. One bad timestamp must not cover the time of all other files.
 func (p *plan) isCoverable(r *row) bool {
-	return p.admitted.Contains(r.unix) && p.file.metrics[r.metric].retryID == ""
+	return p.admitted.Contains(r.unix) && !p.file.isRefused()
 }
 
-func (p *plan) segmentOf(r *row) int {
-	i, _ := slices.BinarySearchFunc(p.own.GetSegments(), uint64(r.number), func(s *dmtv1.Segment, n uint64) int { return cmp.Compare(s.GetEnd(), n) })
+func segmentOf(loaded *dmtv1.LoadedFile, r *row) int {
+	i, _ := slices.BinarySearchFunc(loaded.GetSegments(), uint64(r.number), func(s *dmtv1.Segment, n uint64) int { return cmp.Compare(s.GetEnd(), n) })
 	return i
 }
 
@@ -251,7 +258,7 @@ func (p *plan) earlierFate(r *row) fate {
 		return isNew
 	}
 
-	s := p.own.GetSegments()[p.segmentOf(r)]
+	s := p.own.GetSegments()[segmentOf(p.own, r)]
 	switch {
 	case p.deletes.newest(r) > s.GetSerial():
 		return isDeleted
@@ -267,14 +274,13 @@ func (p *plan) earlierFate(r *row) fate {
 
 // decide returns the fate of a row, given the earlier one.
 func (p *plan) decide(r *row, earlier fate) fate {
-	args := p.args
-	serial, isRefused := serialOfRetryID(p.file.metrics[r.metric].retryID)
+	args, isRefused := p.args, p.file.isRefused()
 	loadsDeleted := args.loadAgain && !isRefused && p.own.GetClaim() == nil
 
 	switch {
 	case earlier == wasLoaded || earlier == isInDoubt:
 		return earlier
-	case isRefused && (earlier == isDeleted || p.deletes.newest(r) > serial && !args.allowOverlap):
+	case isRefused && (earlier == isDeleted || p.deletes.newest(r) > p.file.refusedSerial() && !args.allowOverlap):
 		return isDeleted // rule 13
 	}
 
@@ -317,12 +323,14 @@ func (p *plan) decideAll(ctx context.Context) error {
 		case r.number > p.known:
 			if earlier == isNew && (final == isDeleted || final == isUnfinished) && p.isCoverable(r) {
 				p.leavesOut = true
-				p.nodes[r.node].leaveOut(r, final)
+			}
+			if earlier == isNew && final == isDeleted {
+				p.nodes[r.node].leftOut = append(p.nodes[r.node].leftOut, r.unix)
 			}
 		case earlier == isDeleted:
-			p.segments[p.segmentOf(r)].deleted++
+			p.segments[segmentOf(p.own, r)].deleted++
 		case earlier == isInDoubt:
-			p.segments[p.segmentOf(r)].inDoubt++
+			p.segments[segmentOf(p.own, r)].inDoubt++
 		}
 
 		if final.sends() {
@@ -342,8 +350,10 @@ func (p *plan) makePlan(ctx context.Context) error {
 		return f.mixed
 	}
 
-	guards, err := p.checkFile(ctx)
-	if err != nil {
+	if f.isRefused() && p.own == nil && len(p.source.GetFiles()) > 0 && !p.args.allowOverlap {
+		return cli.Failuref("another version of these refused values has been loaded, so nothing new was ingested. If it had none of these lines, add --allow-overlap")
+	}
+	if err := cmp.Or(p.checkReading(ctx), p.checkUnit()); err != nil {
 		return err
 	}
 	if err := p.decideAll(ctx); err != nil {
@@ -351,17 +361,18 @@ func (p *plan) makePlan(ctx context.Context) error {
 	}
 
 	// A file that only repeats others needs no record, which would keep --allow-overlap from storing it.
-	isUnchanged := p.own == nil || p.own.GetClaim() != nil || p.known == f.rowCount && !p.args.loadAgain
+	isUnchanged := p.own == nil || p.own.GetClaim() != nil || p.leavesOut || p.known == f.rowCount && !p.args.loadAgain
 	if p.send.end == 0 && isUnchanged {
 		return nil
 	}
 
 	p.loaded = p.describeLoadedFile()
 	if p.send.end > 0 {
-		producer := deriveID(fmt.Sprint("claim ", p.serial, p.send.start, p.send.runs()), f.content)
-		p.loaded.Claim = p.newClaim(producer)
+		p.loaded.Claim = p.newClaim()
 	}
-	p.records = guards
+	if p.known == 0 && !f.HasSketches() && !p.isContended {
+		p.records = append(p.records, p.newReading())
+	}
 	return nil
 }
 
@@ -408,7 +419,7 @@ func (p *plan) newSegments() (segments []*dmtv1.Segment) {
 	start := 0
 	for i, old := range p.own.GetSegments() {
 		s, end := proto.CloneOf(old), min(p.known, int(old.GetEnd()))
-		if start < end && (p.segments[i].deleted == 0 || p.args.loadAgain && p.file.metrics[0].retryID == "") {
+		if start < end && (p.segments[i].deleted == 0 || p.args.loadAgain && !p.file.isRefused()) {
 			renewed := &dmtv1.Segment{End: uint64(end), Serial: p.serial, IsInDoubt: p.segments[i].inDoubt > 0}
 			if p.segments[i].deleted < end-start {
 				renewed.Refused, s.Refused = s.GetRefused(), 0
@@ -429,12 +440,14 @@ func (p *plan) newSegments() (segments []*dmtv1.Segment) {
 	return segments
 }
 
-func (p *plan) newClaim(producer contentID) *dmtv1.Claim {
+func (p *plan) newClaim() *dmtv1.Claim {
+	runs := p.send.runs()
+	producer := deriveID(fmt.Sprint("claim ", p.serial, p.send.start, runs), p.file.content)
 	claim := &dmtv1.Claim{
 		Producer: producer[:], ClockMs: p.clockMs, Serial: p.serial, ChunkValues: clienthook.LoadChunkValues,
 		Start: uint64(p.send.start), ForgetsFile: p.leavesOut,
 	}
-	if runs := p.send.runs(); len(runs) <= maxClaimRuns {
+	if len(runs) <= maxClaimRuns {
 		claim.Runs = runs
 	}
 	return claim
@@ -462,15 +475,16 @@ func endsBy(claim *dmtv1.Claim, rowCount int) bool {
 }
 
 // planFile finishes the interrupted load of a file, and plans the next.
-func (l *loader) planFile(ctx context.Context, f *loadFile) (p *plan, err error) {
+func (l *loader) planFile(ctx context.Context, f *loadFile, isContended bool) (p *plan, err error) {
 	err = untilUnchanged(func(bool) error {
 		if p, err = l.readPlan(ctx, f); err != nil {
 			return err
 		}
 		if claim := p.own.GetClaim(); claim != nil && (!p.isOlderCopy || endsBy(claim, f.rowCount)) {
-			return cmp.Or(l.sendClaim(ctx, f, p.source, p.own, nil), errChanged)
+			return cmp.Or(l.newSender(f, p.source, p.own).resume(ctx), errChanged)
 		}
 
+		p.isContended = isContended
 		if err := p.survey(ctx); err != nil {
 			return err
 		}
@@ -496,7 +510,7 @@ func (l *loader) planAll(ctx context.Context) ([]*plan, error) {
 			continue
 		}
 
-		p, err := l.planFile(ctx, f)
+		p, err := l.planFile(ctx, f, false)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", f.name, err)
 		}

@@ -48,15 +48,14 @@ func (r *refusedRows) add(reason string, positions []uint64) {
 	}
 }
 
-// serialOfRetryID returns the serial of the load that has saved a refused value, and false for any other row. The ID is a
-// random text, a point and the serial. That of 0.11.0 has only the text.
-func serialOfRetryID(id string) (serial int64, isRefused bool) {
-	if id == "" {
-		return 0, false
-	}
-	_, digits, _ := strings.Cut(id, ".")
-	serial, _ = strconv.ParseInt(digits, 10, 64) // 0 without digits
-	return serial, true
+// isRefused reports whether a file with valid rows holds refused values.
+func (f *loadFile) isRefused() bool { return f.metrics[0].retryID != "" }
+
+// refusedSerial returns the serial of the load that has saved them. The retry ID is a random text, a point and that serial.
+func (f *loadFile) refusedSerial() int64 {
+	_, digits, _ := strings.Cut(f.source, ".")
+	serial, _ := strconv.ParseInt(digits, 10, 64) // 0 for an ID of 0.11.0, which has only the text
+	return serial
 }
 
 // reportRefusedRows saves the values that can be loaded later, and prints the next step for each

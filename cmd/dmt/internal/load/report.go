@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -54,7 +55,7 @@ func (p *plan) describeSpan(s window.Span) string {
 
 // refuseCovered returns the error for covered rows, unless the flags say what to do with them.
 func (p *plan) refuseCovered() error {
-	fates := []fate{isCovered, isUnfinished, isInBucket}
+	fates := []fate{isCovered, isUnfinished, isInGap, isInBucket}
 
 	// A short repeat may have only rows in its end buckets.
 	if p.own == nil && p.values[isSent] == 0 {
@@ -62,7 +63,7 @@ func (p *plan) refuseCovered() error {
 	}
 
 	if !slices.ContainsFunc(fates, func(f fate) bool { return p.values[f] > 0 }) || p.args.onlyNew && !p.file.HasSketches() {
-		if slices.ContainsFunc(p.nodes, func(n nodePlan) bool { return spanset.Overlaps(n.leftOut, n.sent) }) {
+		if slices.ContainsFunc(p.nodes, func(n nodePlan) bool { return slices.ContainsFunc(n.leftOut, n.sent.Contains) }) {
 			count, places := p.describeRows(isDeleted)
 			return cli.Failuref("it has new rows on both sides of %s in deleted time (%s), so nothing new was ingested. "+
 				"To store those too, add --again. Otherwise, load the rows before and after them as two files", count, places)
@@ -70,28 +71,34 @@ func (p *plan) refuseCovered() error {
 		return nil
 	}
 
-	owner, skip := "an earlier load", "To skip them and load the others, add --only-new. "
-	switch {
-	case p.coveredBy != "":
-		owner = p.coveredBy
-	case p.values[isUnfinished] > 0:
-		owner, skip = "an unfinished load", "Repeat the command of that load first. "
-	case p.values[isCovered] == 0:
+	owner := cmp.Or(p.coveredBy, "an earlier load")
+	if p.values[isCovered]+p.values[isUnfinished]+p.values[isInGap] == 0 {
 		owner = "a bucket with values"
 	}
+
+	// No advice may lose a row.
+	var advice string
 	switch {
+	case p.values[isUnfinished] > 0:
+		owner, advice = "an unfinished load", "Repeat the command of that load first."
 	case p.file.HasSketches():
-		skip = "Export only the time that the cluster lacks. "
+		advice = "Export only the time that the cluster lacks."
 	case p.file.RecordedSource() != "":
-		skip = "Remove the rows that the cluster has from the file. "
+		advice = "Keep only the rows that the cluster lacks, and add --allow-overlap."
+	case p.values[isInGap] > 0:
+		gaps, _ := p.describeRows(isInGap)
+		advice = "The cluster lacks at least " + gaps + " of them, which --only-new would skip too."
 	case p.values[isInBucket]+p.values[isBeside] > 0:
-		skip = "The cluster cannot tell which of them it has, so --only-new would skip any new ones among them too. "
+		advice = "The cluster cannot tell which of them it has, so --only-new would skip any new ones too."
+	case p.coverHasHoles:
+		advice = "That load had invalid or rejected rows, which --only-new would skip too: load them from the files that it has saved."
+	default:
+		advice = "To skip them and load the others, add --only-new."
 	}
 
 	count, places := p.describeRows(fates...)
-	return cli.Failuref("%s of %s covers %s (%s), so nothing new was ingested. %sIf they are other measurements, give them "+
-		"a label or add --allow-overlap. If they replace stored ones, see Correcting a load in docs/load.md",
-		owner, p.file.nodes[0].name, count, places, skip)
+	return cli.Failuref("%s of %s covers %s (%s), so nothing new was ingested. %s If they are other measurements, add --allow-overlap. "+
+		"If they replace stored ones, see Correcting a load in docs/load.md", owner, p.file.nodes[0].name, count, places, advice)
 }
 
 // valueTally divides the values that a run has not sent.
@@ -129,6 +136,7 @@ func (p *plan) report() {
 	say(isBeside, "warning: %s: stored %s whose bucket has other values (%s)")
 	say(isIdentical, "%s: skipped %s that another load begins or ends with (%s)")
 	say(isCovered, "%s: skipped %s that another load covers (%s)")
+	say(isInGap, "warning: %s: skipped %s that another load covers, although the cluster lacks them (%s)")
 	say(isInBucket, "warning: %s: skipped %s whose buckets have values, although some may be new (%s)")
 	say(isUnfinished, "%s: skipped %s that an unfinished load covers (%s). Repeat the command of that load, or see Correcting a load in docs/load.md.")
 	say(isDeleted, "%s: left out %s in deleted time (%s); --again loads them")

@@ -22,7 +22,7 @@ type row struct {
 	node, metric int // indexes into the file's rowNames
 	value        sketch.Number
 	count        uint64 // of its values
-	lineHash     uint64 // of the whole line and the parsed row
+	lineHash     uint64 // of the whole line and the column of the value
 
 	// These are set for a row of an export.
 	width  int64
@@ -153,15 +153,11 @@ func newContentHash(names *rowNames, metric string) *contentHash {
 	return &contentHash{names: names, hash: sha256.New(), rows: []byte("dmt load\x00" + metric + "\x00")}
 }
 
-// add returns the encoding of the row, which is valid until the next call.
-func (h *contentHash) add(r *row) []byte {
+func (h *contentHash) add(r *row) {
+	h.rows = h.names.appendRow(h.rows, r)
 	if len(h.rows) >= 4096 {
 		h.flush()
 	}
-
-	start := len(h.rows)
-	h.rows = h.names.appendRow(h.rows, r)
-	return h.rows[start:]
 }
 
 func (h *contentHash) flush() {

@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,15 +14,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
-	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
-
-// Rule 7 of DESIGN.md compares the first lines of a file. With fewer, more files would pass for others. With more, a
-// short file would be recognised only until it grows.
-const readingLines = 100
 
 // maxListedLines bounds the invalid lines that the ledger keeps of a file, and the corrected rows.
 const maxListedLines = 1000
@@ -36,7 +32,6 @@ type loadFile struct {
 	rowCount      int
 	valueCount    uint64 // number of values in the valid rows
 	zeroCountRows int    // rows with the count 0, which rowCount excludes
-	lastLine      int    // of the last valid row
 	content       contentID
 	// the hash of all rows except the last; set only if that has no newline, and so may be incomplete
 	cutContent []byte
@@ -47,14 +42,13 @@ type loadFile struct {
 	hasSeconds               bool        // some row is not at a whole minute
 	mixed                    error       // see datafile.MixedError
 
-	// source identifies the first valid row, or that of the original for a file of rejected rows.
+	// source identifies the first valid row, or that of the original for a file of rejected rows. For refused values, it
+	// is their retry ID.
 	source string
 	// originalLines maps the lines of a file of rejected rows to those of its original. It is empty above maxListedLines.
-	originalLines    map[int]int
-	hasOriginalLines bool // it has those of all valid rows
-	// The first lines have the hash readingID, and give the rows of reading.
-	readingID uint64
-	reading   *dmtv1.Reading
+	originalLines              map[int]int
+	hasOriginalLines           bool // it has those of all valid rows
+	firstLineHash, lineHashSum uint64
 
 	invalidRowCount int
 	invalidLines    []uint32       // as in dmtv1.LoadedFile
@@ -151,6 +145,9 @@ func findSource(f *loadFile) (_ string, err error) {
 			first.Node = rejected.Text
 			continue
 		}
+		if err == nil && r.Exported != nil && r.Exported.RetryID != "" {
+			return r.Exported.RetryID, nil
+		}
 		if err == nil {
 			first = r
 			first.Metric = ""
@@ -178,8 +175,7 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile) (form string, warnin
 	defer bar.Finish()
 
 	f.earliestTime, f.latestTime = window.MaxTime, window.MinTime
-	s := fileScan{loadFile: f, loader: l, hash: newContentHash(&f.rowNames, l.metric), firstLines: xxhash.New()}
-	_, _ = fmt.Fprintln(s.firstLines, l.metric, f.ValueColumn()) // a hash does not fail
+	s := fileScan{loadFile: f, loader: l, hash: newContentHash(&f.rowNames, l.metric), seed: uint64(f.ValueColumn())}
 
 	// Another program may have cut the stream within a line, and the next load gets all of it.
 	skipsCutLine, hasCutLine := l.args.onlyNew && f.name == "-", false
@@ -199,7 +195,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile) (form string, warnin
 			l.rejectRow(bar.Above(), f, rejected)
 			s.addInvalid(rejected)
 		case isMixed || errors.Is(err, io.EOF):
-			s.finish()
+			f.rows.finish()
+			f.content = s.hash.id()
 			f.zeroCountRows = rows.ZeroCountRows()
 			warnings = rows.Warnings()
 			if hasCutLine {
@@ -223,9 +220,8 @@ type fileScan struct {
 	loader *loader
 	hash   *contentHash
 
-	firstLines *xxhash.Digest
-	lineCount  int // of the valid rows
-	keptNode   string
+	seed     uint64 // keeps the lines of two columns apart
+	keptNode string
 }
 
 func (s *fileScan) addInvalid(rejected *datafile.RejectedRow) {
@@ -252,22 +248,22 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 		}
 	}
 
-	if parsed.Line != s.lastLine {
-		s.lastLine = parsed.Line
-		s.lineCount++
-		s.hasOriginalLines = (s.hasOriginalLines || s.lineCount == 1) && s.originalLines[parsed.Line] > 0
-		if s.lineCount <= readingLines {
-			_, _ = s.firstLines.WriteString(rows.Text() + "\n") // a hash does not fail
-		} else if s.reading == nil {
-			s.finishReading()
-		}
+	if s.originalLines != nil {
+		s.hasOriginalLines = (s.hasOriginalLines || s.rowCount == 0) && s.originalLines[parsed.Line] > 0
 	}
 	if s.rowCount > 0 && rows.Unterminated() {
 		s.cutContent = new(s.hash.id())[:]
 	}
 
+	if e := parsed.Exported; e != nil && s.rowCount > 0 && e.RetryID != s.metrics[0].retryID {
+		return fmt.Errorf("line %d: refused values are joined with other lines: load each file that dmt load has saved on its own", parsed.Line)
+	}
+
 	r := s.convert(parsed)
-	r.lineHash = xxhash.Sum64(s.hash.add(&r)) ^ xxhash.Sum64String(rows.Text())
+	r.lineHash = xxhash.Sum64String(rows.Text()) ^ s.seed
+	s.firstLineHash = cmp.Or(s.firstLineHash, r.lineHash)
+	s.lineHashSum += r.lineHash
+	s.hash.add(&r)
 	s.rows.add(&r)
 	s.rowCount++
 	s.valueCount += r.count
@@ -286,19 +282,6 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 		s.expiredRowCount++
 	}
 	return nil
-}
-
-func (s *fileScan) finishReading() {
-	s.readingID = s.firstLines.Sum64()
-	s.reading = &dmtv1.Reading{Content: new(s.hash.id())[:], From: s.span.From, To: s.span.To}
-}
-
-func (s *fileScan) finish() {
-	s.rows.finish()
-	s.content = s.hash.id()
-	if s.reading == nil {
-		s.finishReading()
-	}
 }
 
 // describeTargetTiers describes the tiers that will store values with times from first to last, and their retention.

@@ -144,8 +144,10 @@ type ReadLoadsResponse struct {
 	ClockMs       int64 `protobuf:"varint,6,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	// The clusters that a gateway could not ask for their values, each with its error.
 	MissingClusters []string `protobuf:"bytes,7,rep,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The time of the delete with the serial.
+	DeletedMs     int64 `protobuf:"varint,8,opt,name=deleted_ms,json=deletedMs,proto3" json:"deleted_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReadLoadsResponse) Reset() {
@@ -225,6 +227,13 @@ func (x *ReadLoadsResponse) GetMissingClusters() []string {
 		return x.MissingClusters
 	}
 	return nil
+}
+
+func (x *ReadLoadsResponse) GetDeletedMs() int64 {
+	if x != nil {
+		return x.DeletedMs
+	}
+	return 0
 }
 
 type WriteLoadsRequest struct {
@@ -449,7 +458,7 @@ type NodeCovers struct {
 	Covers  []*Cover `protobuf:"bytes,3,rep,name=covers,proto3" json:"covers,omitempty"`
 	// The runs of buckets with values that no cover accounts for. Set only in a response.
 	Others []*Cover `protobuf:"bytes,4,rep,name=others,proto3" json:"others,omitempty"`
-	// The runs of buckets with values in the covers with is_sparse. Set only in a response.
+	// The runs of buckets with values in the covers. Set only in a response.
 	Filled        []*Cover `protobuf:"bytes,5,rep,name=filled,proto3" json:"filled,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -640,7 +649,9 @@ type Cover struct {
 	// A hash of all label names of the file, or 0 if they are unknown.
 	LabelNames uint32 `protobuf:"fixed32,12,opt,name=label_names,json=labelNames,proto3" json:"label_names,omitempty"`
 	// The cover may have gaps, so it applies only to the buckets that have values.
-	IsSparse      bool `protobuf:"varint,13,opt,name=is_sparse,json=isSparse,proto3" json:"is_sparse,omitempty"`
+	IsSparse bool `protobuf:"varint,13,opt,name=is_sparse,json=isSparse,proto3" json:"is_sparse,omitempty"`
+	// The difference to the lowest serial of the covers that were joined.
+	SerialsBefore int64 `protobuf:"varint,14,opt,name=serials_before,json=serialsBefore,proto3" json:"serials_before,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -766,10 +777,17 @@ func (x *Cover) GetIsSparse() bool {
 	return false
 }
 
+func (x *Cover) GetSerialsBefore() int64 {
+	if x != nil {
+		return x.SerialsBefore
+	}
+	return 0
+}
+
 type Edge struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Count uint32                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
-	// The sum of the hashes of the rows, with their whole lines.
+	// The sum of the hashes of their whole lines.
 	Sum           uint64 `protobuf:"fixed64,2,opt,name=sum,proto3" json:"sum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1265,14 +1283,17 @@ func (x *CorrectedRow) GetFile() uint32 {
 	return 0
 }
 
+// Reading describes the last file with some first line that was loaded into a metric.
 type Reading struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The hash of the rows in the first lines.
-	Content []byte `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
-	// The span of those rows.
-	From          int64 `protobuf:"zigzag64,2,opt,name=from,proto3" json:"from,omitempty"`
-	To            int64 `protobuf:"zigzag64,3,opt,name=to,proto3" json:"to,omitempty"`
-	Serial        int64 `protobuf:"varint,4,opt,name=serial,proto3" json:"serial,omitempty"`
+	// The ID of its Source, which depends on how the line was read.
+	Source uint64 `protobuf:"fixed64,1,opt,name=source,proto3" json:"source,omitempty"`
+	// The number of its rows, and the sum of the hashes of their lines.
+	Rows          uint64 `protobuf:"varint,2,opt,name=rows,proto3" json:"rows,omitempty"`
+	Sum           uint64 `protobuf:"fixed64,3,opt,name=sum,proto3" json:"sum,omitempty"`
+	From          int64  `protobuf:"zigzag64,4,opt,name=from,proto3" json:"from,omitempty"`
+	To            int64  `protobuf:"zigzag64,5,opt,name=to,proto3" json:"to,omitempty"`
+	Serial        int64  `protobuf:"varint,6,opt,name=serial,proto3" json:"serial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1307,11 +1328,25 @@ func (*Reading) Descriptor() ([]byte, []int) {
 	return file_dmt_v1_ledger_proto_rawDescGZIP(), []int{15}
 }
 
-func (x *Reading) GetContent() []byte {
+func (x *Reading) GetSource() uint64 {
 	if x != nil {
-		return x.Content
+		return x.Source
 	}
-	return nil
+	return 0
+}
+
+func (x *Reading) GetRows() uint64 {
+	if x != nil {
+		return x.Rows
+	}
+	return 0
+}
+
+func (x *Reading) GetSum() uint64 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
 }
 
 func (x *Reading) GetFrom() int64 {
@@ -1395,7 +1430,7 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\x06labels\x18\x06 \x03(\x06R\x06labels\x12(\n" +
 	"\rdeletes_after\x18\a \x01(\x03H\x00R\fdeletesAfter\x88\x01\x01\x12#\n" +
 	"\rignore_ledger\x18\b \x01(\bR\fignoreLedgerB\x10\n" +
-	"\x0e_deletes_after\"\x9f\x02\n" +
+	"\x0e_deletes_after\"\xbe\x02\n" +
 	"\x11ReadLoadsResponse\x12,\n" +
 	"\arecords\x18\x01 \x03(\v2\x12.dmt.v1.LoadRecordR\arecords\x12(\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x12.dmt.v1.NodeCoversR\x05nodes\x12,\n" +
@@ -1403,7 +1438,9 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\x06serial\x18\x04 \x01(\x03R\x06serial\x12&\n" +
 	"\x0fname_has_values\x18\x05 \x01(\bR\rnameHasValues\x12\x19\n" +
 	"\bclock_ms\x18\x06 \x01(\x03R\aclockMs\x12)\n" +
-	"\x10missing_clusters\x18\a \x03(\tR\x0fmissingClusters\"\xc5\x01\n" +
+	"\x10missing_clusters\x18\a \x03(\tR\x0fmissingClusters\x12\x1d\n" +
+	"\n" +
+	"deleted_ms\x18\b \x01(\x03R\tdeletedMs\"\xc5\x01\n" +
 	"\x11WriteLoadsRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
 	"\arecords\x18\x02 \x03(\v2\x12.dmt.v1.LoadRecordR\arecords\x12(\n" +
@@ -1435,7 +1472,7 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\x06serial\x18\x01 \x01(\x03R\x06serial\x12\x1a\n" +
 	"\bdeletion\x18\x02 \x01(\fR\bdeletion\"1\n" +
 	"\bCoverage\x12%\n" +
-	"\x06covers\x18\x01 \x03(\v2\r.dmt.v1.CoverR\x06covers\"\xdc\x02\n" +
+	"\x06covers\x18\x01 \x03(\v2\r.dmt.v1.CoverR\x06covers\"\x83\x03\n" +
 	"\x05Cover\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x12R\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\x12R\x02to\x12\"\n" +
@@ -1451,7 +1488,8 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\x06labels\x18\v \x03(\x06R\x06labels\x12\x1f\n" +
 	"\vlabel_names\x18\f \x01(\aR\n" +
 	"labelNames\x12\x1b\n" +
-	"\tis_sparse\x18\r \x01(\bR\bisSparse\".\n" +
+	"\tis_sparse\x18\r \x01(\bR\bisSparse\x12%\n" +
+	"\x0eserials_before\x18\x0e \x01(\x03R\rserialsBefore\".\n" +
 	"\x04Edge\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12\x10\n" +
 	"\x03sum\x18\x02 \x01(\x06R\x03sum\"\x86\x01\n" +
@@ -1494,12 +1532,14 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\x04hash\x18\x02 \x01(\aR\x04hash\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x12R\x04time\x12\x16\n" +
 	"\x06serial\x18\x04 \x01(\x03R\x06serial\x12\x12\n" +
-	"\x04file\x18\x05 \x01(\aR\x04file\"_\n" +
-	"\aReading\x12\x18\n" +
-	"\acontent\x18\x01 \x01(\fR\acontent\x12\x12\n" +
-	"\x04from\x18\x02 \x01(\x12R\x04from\x12\x0e\n" +
-	"\x02to\x18\x03 \x01(\x12R\x02to\x12\x16\n" +
-	"\x06serial\x18\x04 \x01(\x03R\x06serial\" \n" +
+	"\x04file\x18\x05 \x01(\aR\x04file\"\x83\x01\n" +
+	"\aReading\x12\x16\n" +
+	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x12\n" +
+	"\x04rows\x18\x02 \x01(\x04R\x04rows\x12\x10\n" +
+	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x12\n" +
+	"\x04from\x18\x04 \x01(\x12R\x04from\x12\x0e\n" +
+	"\x02to\x18\x05 \x01(\x12R\x02to\x12\x16\n" +
+	"\x06serial\x18\x06 \x01(\x03R\x06serial\" \n" +
 	"\n" +
 	"StatedUnit\x12\x12\n" +
 	"\x04unit\x18\x01 \x01(\tR\x04unitBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
