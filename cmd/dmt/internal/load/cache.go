@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"math/bits"
 	"slices"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
@@ -72,15 +73,16 @@ func (c *rowCache) close() {
 // Flags of a cached row.
 const (
 	rowIsFloat = 1 << iota
-	rowHasCount
 	rowIsSketch
+
+	flagBits = iota
 )
 
-// cachedRows holds the rows of one file. A row is
+// cachedRows holds the rows of one file. Line and time are differences from the previous row of the chunk. A row is
 //
-//	flags . zigzag line . zigzag time          both as differences from the previous row of the chunk
-//	uvarint node . uvarint metric . u64 line hash . [uvarint count]
-//	zigzag value, or the 8 bytes of a float, or uvarint width . uvarint length . sketch
+//	u64 line hash . then as varints: line << 2 | flags . time . node . metric . count . value
+//
+// The value is an integer, the bytes of a float in reverse order, or a width, a length and a sketch.
 type cachedRows struct {
 	cache  *rowCache
 	chunks []cachedChunk
@@ -92,38 +94,23 @@ type cachedRows struct {
 }
 
 func (c *cachedRows) add(r *row) {
-	var flags byte
-	n, isWhole := r.value.Int64()
+	head := int64(r.line-c.previous.line) << flagBits
+	value, isWhole := r.value.Int64()
 	switch {
 	case r.sketch != nil:
-		flags = rowIsSketch
+		head, value = head|rowIsSketch, r.width
 	case !isWhole:
-		flags = rowIsFloat
-	}
-	if r.count != 1 {
-		flags |= rowHasCount
+		head, value = head|rowIsFloat, int64(bits.ReverseBytes64(math.Float64bits(r.value.Float64())))
 	}
 
-	b := append(c.data, flags)
-	b = binary.AppendVarint(b, int64(r.line-c.previous.line))
-	b = binary.AppendVarint(b, r.unix-c.previous.unix)
+	c.data = binary.LittleEndian.AppendUint64(c.data, r.lineHash)
+	for _, n := range [...]int64{head, r.unix - c.previous.unix, int64(r.node), int64(r.metric), int64(r.count), value} {
+		c.data = binary.AppendVarint(c.data, n)
+	}
+	if r.sketch != nil {
+		c.data = binread.AppendBytes(c.data, r.sketch)
+	}
 	c.previous.line, c.previous.unix = r.line, r.unix
-
-	b = binary.AppendUvarint(b, uint64(r.node))
-	b = binary.AppendUvarint(b, uint64(r.metric))
-	b = binary.BigEndian.AppendUint64(b, r.lineHash)
-	if r.count != 1 {
-		b = binary.AppendUvarint(b, r.count)
-	}
-
-	switch {
-	case r.sketch != nil:
-		c.data = binread.AppendBytes(binary.AppendUvarint(b, uint64(r.width)), r.sketch)
-	case isWhole:
-		c.data = binary.AppendVarint(b, n)
-	default:
-		c.data = binary.BigEndian.AppendUint64(b, math.Float64bits(r.value.Float64()))
-	}
 
 	c.open.rowCount++
 	if len(c.data) >= cacheChunkBytes {
@@ -165,9 +152,10 @@ func (c *cachedRows) each(ctx context.Context, start, end int, visit func(*row) 
 			chunk.data = buffer
 		}
 
-		in, r := binread.Reader{Rest: chunk.data}, row{number: chunk.rowsBefore}
+		data, r := chunk.data, row{number: chunk.rowsBefore}
 		for r.number < min(end, chunk.rowsBefore+chunk.rowCount) {
-			err := r.decodeNext(&in)
+			var err error
+			data, err = r.decodeNext(data)
 			if err == nil && r.number > start {
 				err = visit(&r)
 			}
@@ -179,33 +167,44 @@ func (c *cachedRows) each(ctx context.Context, start, end int, visit func(*row) 
 	return nil
 }
 
-// decodeNext replaces a row by the one that follows it.
-func (r *row) decodeNext(in *binread.Reader) (err error) {
-	flags := in.Byte("flags")
-	r.number++
-	r.line += int(in.Varint("line"))
-	r.unix += in.Varint("time")
+var errDamagedCache = errors.New("decode the temporary copy of the rows: it is damaged")
 
-	r.node = int(in.Uvarint("node"))
-	r.metric = int(in.Uvarint("metric"))
-	r.lineHash = in.Uint64("hash")
-	r.count = 1
-	if flags&rowHasCount != 0 {
-		r.count = in.Uvarint("count")
+// decodeNext replaces a row by the one that follows it, and returns the rest of the data. A binread.Reader would take a
+// tenth of the time of a load.
+func (r *row) decodeNext(data []byte) (_ []byte, err error) {
+	if len(data) < 8 {
+		return nil, errDamagedCache
 	}
+	r.lineHash, data = binary.LittleEndian.Uint64(data), data[8:]
+
+	var numbers [6]int64
+	for i := range numbers {
+		n, size := binary.Uvarint(data)
+		if size <= 0 {
+			return nil, errDamagedCache
+		}
+		numbers[i], data = int64(n>>1)^-int64(n&1), data[size:]
+	}
+
+	head, value := numbers[0], numbers[5]
+	r.number++
+	r.line += int(head >> flagBits)
+	r.unix += numbers[1]
+	r.node, r.metric, r.count = int(numbers[2]), int(numbers[3]), uint64(numbers[4])
 
 	switch {
-	case flags&rowIsSketch != 0:
-		r.width = int64(in.Uvarint("width"))
-		r.sketch = in.Bytes("sketch", len(in.Rest))
-	case flags&rowIsFloat != 0:
-		r.value, err = sketch.Float(math.Float64frombits(in.Uint64("value")))
+	case head&rowIsSketch != 0:
+		in := binread.Reader{Rest: data}
+		r.width, r.sketch = value, in.Bytes("sketch", len(data))
+		data, err = in.Rest, in.Err
+	case head&rowIsFloat != 0:
+		r.value, err = sketch.Float(math.Float64frombits(bits.ReverseBytes64(uint64(value))))
 	default:
-		r.value = sketch.Int(in.Varint("value"))
+		r.value = sketch.Int(value)
 	}
 
-	if err != nil || in.Err != nil {
-		return fmt.Errorf("decode the temporary copy of the rows: %w", errors.Join(err, in.Err))
+	if err != nil {
+		return nil, errDamagedCache
 	}
-	return nil
+	return data, nil
 }

@@ -20,10 +20,16 @@ func (p *plan) sourceWith(loaded *dmtv1.LoadedFile, corrected []*dmtv1.Corrected
 }
 
 func (p *plan) commonCover() *dmtv1.Cover {
-	return &dmtv1.Cover{
+	c := &dmtv1.Cover{
 		Source: p.file.sourceID(), File: p.loaded.GetId(), FileFrom: p.fileSpan.From, FileTo: p.fileSpan.To,
 		Serial: p.serial, Labels: p.labels.constant, LabelNames: p.labels.names,
 	}
+
+	// The leader joins the covers of a growing file. That must not hide the deletes of the rows between them.
+	if p.leavesOut && p.own != nil {
+		c.SerialsBefore = p.serial
+	}
+	return c
 }
 
 // coverRows makes a plan cover some rows that are stored already.

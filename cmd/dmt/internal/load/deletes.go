@@ -196,9 +196,9 @@ func (x *deleteIndex) search(series seriesKey, t int64, unlisted []*deleteGroup)
 // nodesByName returns the indexes of the nodes of each name, beginning with the first row's.
 func (n *rowNames) nodesByName() (groups [][]int) {
 	var names []string
-	var indexes map[string]int
+	indexes := make(map[string]int)
 	for i, key := range n.nodes {
-		at := intern(&names, &indexes, key.name)
+		at := intern(&names, indexes, key.name, key.name)
 		if at == len(groups) {
 			groups = append(groups, nil)
 		}

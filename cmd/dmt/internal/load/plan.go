@@ -116,7 +116,7 @@ func (l *loader) readPlan(ctx context.Context, f *loadFile) (*plan, error) {
 		return nil, err
 	}
 
-	if len(f.nodesByName()) > 1 {
+	if len(f.nodeIndexes) > 1 {
 		if _, p.serial, err = l.fetchDeletes(ctx, f, allTime, math.MaxInt64, 0); err != nil {
 			return nil, err
 		}

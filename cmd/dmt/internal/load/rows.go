@@ -58,10 +58,13 @@ type rowNames struct {
 	nodes   []nodeKey
 	metrics []rowMetric
 
-	nodeIndexes   map[nodeKey]int
 	metricIndexes map[rowMetric]int
-	lastMetric    int // spares most rows the lookup
-	lastName      string
+	nodeIndexes   map[string]map[string]int // by name and node
+
+	// These spare most rows a lookup.
+	lastMetric int
+	lastName   string
+	lastNodes  map[string]int
 }
 
 func (n *rowNames) metricOf(r *row) string { return cmp.Or(n.metrics[r.metric].text, n.metric) }
@@ -76,27 +79,37 @@ func (n *rowNames) convert(parsed *datafile.Row) row {
 		r.sketch, _ = e.Sketch.AppendBinary(nil) // AppendBinary never fails
 	}
 
-	if len(n.metrics) == 0 || n.metrics[n.lastMetric] != metric {
-		n.lastMetric = intern(&n.metrics, &n.metricIndexes, metric)
-		n.lastName = window.Metric(cmp.Or(metric.text, n.metric)).Name()
+	if len(n.metrics) == 0 {
+		n.metricIndexes, n.nodeIndexes = make(map[rowMetric]int), make(map[string]map[string]int)
 	}
+	if len(n.metrics) == 0 || n.metrics[n.lastMetric] != metric {
+		n.lastMetric = intern(&n.metrics, n.metricIndexes, metric, metric)
+		n.switchName(window.Metric(cmp.Or(metric.text, n.metric)).Name())
+	}
+
 	r.metric = n.lastMetric
-	r.node = intern(&n.nodes, &n.nodeIndexes, nodeKey{n.lastName, parsed.Node})
+	r.node = intern(&n.nodes, n.lastNodes, parsed.Node, nodeKey{n.lastName, parsed.Node})
 	return r
 }
 
-func intern[K comparable](list *[]K, indexes *map[K]int, key K) int {
-	i, ok := (*indexes)[key]
-	if ok {
-		return i
+func (n *rowNames) switchName(name string) {
+	if name == n.lastName && n.lastNodes != nil {
+		return
 	}
+	if n.nodeIndexes[name] == nil {
+		n.nodeIndexes[name] = make(map[string]int)
+	}
+	n.lastName, n.lastNodes = name, n.nodeIndexes[name]
+}
 
-	if *indexes == nil {
-		*indexes = make(map[K]int)
+// intern returns the index of a key. If that is new, it appends the item.
+func intern[K comparable, T any](list *[]T, indexes map[K]int, key K, item T) int {
+	i, ok := indexes[key]
+	if !ok {
+		i, indexes[key] = len(*list), len(*list)
+		*list = append(*list, item)
 	}
-	(*indexes)[key] = len(*list)
-	*list = append(*list, key)
-	return len(*list) - 1
+	return i
 }
 
 // appendRow appends the encoding of a row that its hashes are made of. The ledger and the markers of 0.11.0 have such
