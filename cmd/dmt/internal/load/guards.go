@@ -10,6 +10,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/units"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -33,7 +34,8 @@ func (p *plan) checkReading(ctx context.Context) error {
 		return err
 	}
 	rows, span := int(earlier.GetRows()), window.Span{From: earlier.GetFrom(), To: earlier.GetTo()}
-	if p.known > 0 || p.args.allowOverlap || earlier.GetSource() == f.sourceID() || span.Empty() || isUntimed && rows < minUntimedRows {
+	isExpired := earlier.GetClockMs() < p.clockMs-storage.MarkMemory.Milliseconds()
+	if p.known > 0 || p.args.allowOverlap || earlier.GetSource() == f.sourceID() || isExpired || span.Empty() || isUntimed && rows < minUntimedRows {
 		return nil
 	}
 
@@ -53,7 +55,7 @@ func (p *plan) checkReading(ctx context.Context) error {
 
 func (p *plan) newReading() *dmtv1.LoadRecord {
 	f := p.file
-	reading := &dmtv1.Reading{Source: f.sourceID(), Rows: uint64(f.rowCount), Sum: f.lineHashSum, From: f.span.From, To: f.span.To, Serial: p.serial}
+	reading := &dmtv1.Reading{Source: f.sourceID(), Rows: uint64(f.rowCount), Sum: f.lineHashSum, From: f.span.From, To: f.span.To, Serial: p.serial, ClockMs: p.clockMs}
 	return encodeRecord(p.reading, reading, true)
 }
 

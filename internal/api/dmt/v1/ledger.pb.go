@@ -1294,6 +1294,7 @@ type Reading struct {
 	From          int64  `protobuf:"zigzag64,4,opt,name=from,proto3" json:"from,omitempty"`
 	To            int64  `protobuf:"zigzag64,5,opt,name=to,proto3" json:"to,omitempty"`
 	Serial        int64  `protobuf:"varint,6,opt,name=serial,proto3" json:"serial,omitempty"`
+	ClockMs       int64  `protobuf:"varint,7,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1366,6 +1367,13 @@ func (x *Reading) GetTo() int64 {
 func (x *Reading) GetSerial() int64 {
 	if x != nil {
 		return x.Serial
+	}
+	return 0
+}
+
+func (x *Reading) GetClockMs() int64 {
+	if x != nil {
+		return x.ClockMs
 	}
 	return 0
 }
@@ -1532,14 +1540,15 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\x04hash\x18\x02 \x01(\aR\x04hash\x12\x12\n" +
 	"\x04time\x18\x03 \x01(\x12R\x04time\x12\x16\n" +
 	"\x06serial\x18\x04 \x01(\x03R\x06serial\x12\x12\n" +
-	"\x04file\x18\x05 \x01(\aR\x04file\"\x83\x01\n" +
+	"\x04file\x18\x05 \x01(\aR\x04file\"\x9e\x01\n" +
 	"\aReading\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\x06R\x06source\x12\x12\n" +
 	"\x04rows\x18\x02 \x01(\x04R\x04rows\x12\x10\n" +
 	"\x03sum\x18\x03 \x01(\x06R\x03sum\x12\x12\n" +
 	"\x04from\x18\x04 \x01(\x12R\x04from\x12\x0e\n" +
 	"\x02to\x18\x05 \x01(\x12R\x02to\x12\x16\n" +
-	"\x06serial\x18\x06 \x01(\x03R\x06serial\" \n" +
+	"\x06serial\x18\x06 \x01(\x03R\x06serial\x12\x19\n" +
+	"\bclock_ms\x18\a \x01(\x03R\aclockMs\" \n" +
 	"\n" +
 	"StatedUnit\x12\x12\n" +
 	"\x04unit\x18\x01 \x01(\tR\x04unitBEZCgithub.com/distributed-median-tracker/dmt/internal/api/dmt/v1;dmtv1b\x06proto3"
