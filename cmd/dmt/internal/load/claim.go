@@ -36,7 +36,8 @@ func (p *plan) commonCover() *dmtv1.Cover {
 func (p *plan) coverRows(ctx context.Context, rows *rowSet) error {
 	p.nodes = make([]nodePlan, len(p.file.nodes))
 	err := p.file.rows.each(ctx, rows.start, rows.end, func(r *row) error {
-		if n := &p.nodes[r.node]; rows.has(r.number) {
+		if rows.has(r.number) {
+			n := &p.nodes[r.node]
 			n.add(r, isSent, p.isCoverable(r))
 			n.candidates = n.sent
 		}

@@ -235,10 +235,11 @@ func (p *plan) isSeam(c *dmtv1.Cover) bool {
 	}
 
 	limit := int64(seamSeconds)
-	switch tier, _ := p.tiers.Landing(later.From, time.Now().Unix()); {
+	switch {
 	case p.args.onlyNew:
 		limit = 1
 	case c.GetIsOther():
+		tier, _ := p.tiers.Landing(later.From, time.Now().Unix())
 		limit = min(limit, int64(tier.Width))
 	}
 

@@ -195,7 +195,8 @@ func (p *plan) adoptLegacyLoad(ctx context.Context) error {
 		}
 
 		// Most loads have no done marker. But each has finished the previous one before it began.
-		if start := uint64(knownRows(p.loaded)); load.end == last.end && !load.isDone {
+		if load.end == last.end && !load.isDone {
+			start := uint64(knownRows(p.loaded))
 			claim := &dmtv1.Claim{Producer: load.id[:], ClockMs: p.clockMs, ChunkValues: legacyChunkValues, Start: start, Runs: []uint64{s.GetEnd() - start}}
 			sender := p.newSender(f, p.source, &dmtv1.LoadedFile{Claim: claim})
 			if err := sender.resume(ctx); err != nil {
