@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/distributed-median-tracker/dmt/client"
@@ -16,7 +15,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/ledger"
-	"github.com/distributed-median-tracker/dmt/storage"
 )
 
 const (
@@ -140,62 +138,4 @@ func decodeRecord(record *dmtv1.LoadRecord, into proto.Message) error {
 func encodeRecord(old *dmtv1.LoadRecord, value proto.Message, isBrief bool) *dmtv1.LoadRecord {
 	encoded, _ := proto.Marshal(value) // fails only for a text that is not UTF-8
 	return &dmtv1.LoadRecord{Id: old.GetId(), Version: old.GetVersion(), Value: encoded, IsBrief: isBrief}
-}
-
-// source is a dmtv1.Source with the record that it was read from.
-type source struct {
-	*dmtv1.Source
-	record *dmtv1.LoadRecord
-}
-
-func (f *loadFile) sourceID() uint64 { return xxhash.Sum64String("source " + f.metric + f.source) }
-
-func decodeSource(record *dmtv1.LoadRecord) (source, error) {
-	s := source{new(dmtv1.Source), record}
-	return s, decodeRecord(record, s.Source)
-}
-
-func (l *loader) readSource(ctx context.Context, name string, id uint64) (source, error) {
-	res, err := l.read(ctx, &dmtv1.ReadLoadsRequest{Name: name, RecordIds: []uint64{id}})
-	if err != nil {
-		return source{}, err
-	}
-	return decodeSource(res.GetRecords()[0])
-}
-
-// file returns the file with an ID, or nil.
-func (s source) file(id uint32) *dmtv1.LoadedFile {
-	if i := slices.IndexFunc(s.GetFiles(), func(f *dmtv1.LoadedFile) bool { return f.GetId() == id }); i >= 0 {
-		return s.GetFiles()[i]
-	}
-	return nil
-}
-
-// remove removes the file with an ID.
-func (s source) remove(id uint32) {
-	s.Files = slices.DeleteFunc(s.Files, func(f *dmtv1.LoadedFile) bool { return f.GetId() == id })
-}
-
-// encode returns the new record, which is also the one that a further change replaces.
-func (s *source) encode() *dmtv1.LoadRecord {
-	for len(s.Files) > 1 && proto.Size(s.Source) >= storage.MaxMarkBytes {
-		s.Files = s.Files[1:]
-	}
-
-	// Without its record, the missing rows of an unfinished load would pass for stored ones.
-	s.record = encodeRecord(s.record, s.Source, s.GetIsOnlyNew() && !slices.ContainsFunc(s.GetFiles(), mayLackRows))
-	return s.record
-}
-
-// knownRows returns the number of rows that the loads of a file have dealt with.
-func knownRows(f *dmtv1.LoadedFile) int {
-	if segments := f.GetSegments(); len(segments) > 0 {
-		return int(segments[len(segments)-1].GetEnd())
-	}
-	return 0
-}
-
-// mayLackRows reports whether rows that the covers of a file stand for may never have been sent.
-func mayLackRows(f *dmtv1.LoadedFile) bool {
-	return f.GetClaim() != nil || knownRows(f) < int(f.GetRows()) || slices.ContainsFunc(f.GetSegments(), (*dmtv1.Segment).GetIsInDoubt)
 }

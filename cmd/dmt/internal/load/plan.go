@@ -1,18 +1,13 @@
 package load
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
 	"math"
-	"math/rand/v2"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
-	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -21,39 +16,7 @@ import (
 
 // The numbers of the rules are those of DESIGN.md.
 
-const (
-	// maxClaimRuns bounds the size of a claim. A load with more cannot be resumed.
-	maxClaimRuns = 8192
-
-	// maxEarlierContents is the number of shorter versions of a file that are recognised. Each takes 8 bytes.
-	maxEarlierContents = 256
-)
-
 var allTime = window.Span{From: window.MinTime, To: window.MaxTime}
-
-// fate is what becomes of a row.
-type fate int
-
-const (
-	isNew    fate = iota // no earlier load of the file has dealt with it; such a row then gets another fate
-	isSent               // it is free
-	isInSeam             // it is sent, although its time is shared
-	isBeside             // it is sent, although its bucket has other values
-
-	wasLoaded
-	isIdentical // to a row at the edge of another load
-	isDeleted
-	isInDoubt
-
-	isCovered
-	isUnfinished // it is covered by a load that may not have stored it
-	isInGap      // it is covered, although its bucket has no values
-	isInBucket   // it is covered as far as the buckets tell
-
-	fateCount
-)
-
-func (f fate) sends() bool { return f == isSent || f == isInSeam || f == isBeside }
 
 // plan says what a load does with each row of a file, and how it changes the ledger.
 type plan struct {
@@ -99,9 +62,6 @@ type plan struct {
 	records []*dmtv1.LoadRecord
 }
 
-// segmentTally counts rows of a segment.
-type segmentTally struct{ deleted, inDoubt int }
-
 // readPlan begins a plan with the records of a file.
 func (l *loader) readPlan(ctx context.Context, f *loadFile) (*plan, error) {
 	res, err := l.read(ctx, &dmtv1.ReadLoadsRequest{Name: f.nodes[0].name, RecordIds: []uint64{f.sourceID(), f.readingID(), unitRecordID}})
@@ -123,52 +83,6 @@ func (l *loader) readPlan(ctx context.Context, f *loadFile) (*plan, error) {
 	}
 	p.deletes, p.deletesAfter = new(deleteIndex), p.serial
 	return p, p.findOwn(ctx)
-}
-
-// findOwn finds the longest loaded file that this one begins with, or else one that begins with it (rule 3).
-func (p *plan) findOwn(ctx context.Context) error {
-	f := p.file
-	contentAt := map[int]contentID{f.rowCount: f.content}
-
-	var ends []int
-	for _, loaded := range p.source.GetFiles() {
-		end := int(loaded.GetRows())
-		if end < f.rowCount {
-			ends = append(ends, end)
-		}
-		if end <= f.rowCount && loaded.GetCutContent() != nil && !bytes.Equal(loaded.GetContent(), f.content[:]) {
-			ends = append(ends, end-1)
-		}
-	}
-
-	slices.Sort(ends)
-	hash, hashed := newContentHash(&f.rowNames, f.metric), 0
-	for _, end := range ends {
-		if err := f.rows.each(ctx, hashed, end, func(r *row) error { hash.add(r); return nil }); err != nil {
-			return err
-		}
-		contentAt[end], hashed = hash.id(), end
-	}
-
-	isIncomplete := false
-	for _, loaded := range p.source.GetFiles() {
-		end := int(loaded.GetRows())
-		whole, cut := contentAt[end], contentAt[end-1]
-		isWhole := bytes.Equal(loaded.GetContent(), whole[:])
-		isCut := end <= f.rowCount && bytes.Equal(loaded.GetCutContent(), cut[:])
-		isLonger := slices.Contains(loaded.GetEarlierContents(), shortID(f.content))
-
-		if (isWhole || isCut || isLonger) && loaded.GetRows() > p.own.GetRows() {
-			p.own, p.known = loaded, min(f.rowCount, knownRows(loaded))
-			p.isOlderCopy = end > f.rowCount
-			isIncomplete = isCut && !isWhole
-		}
-	}
-
-	if !isIncomplete {
-		return nil
-	}
-	return f.rows.each(ctx, int(p.own.GetRows())-1, int(p.own.GetRows()), func(r *row) error { p.cutLine = r.line; return nil })
 }
 
 // needDeletes makes p.deletes have the deletes with a higher serial.
@@ -239,110 +153,6 @@ func (p *plan) checkUnchanged(ctx context.Context) error {
 	return err
 }
 
-// isCoverable reports whether covers concern a row. One bad timestamp must not cover the time of all other files.
-func (p *plan) isCoverable(r *row) bool {
-	return p.admitted.Contains(r.unix) && !p.file.isRefused()
-}
-
-func segmentOf(loaded *dmtv1.LoadedFile, r *row) int {
-	i, _ := slices.BinarySearchFunc(loaded.GetSegments(), uint64(r.number), func(s *dmtv1.Segment, n uint64) int { return cmp.Compare(s.GetEnd(), n) })
-	return i
-}
-
-// earlierFate returns what the earlier loads of the file have made of a row, or isNew.
-func (p *plan) earlierFate(r *row) fate {
-	if corrected, ok := p.fateOfCorrected(r); ok {
-		return corrected
-	}
-	if r.number > p.known {
-		return isNew
-	}
-
-	s := p.own.GetSegments()[segmentOf(p.own, r)]
-	switch {
-	case p.deletes.newest(r) > s.GetSerial():
-		return isDeleted
-	case p.own.GetClaim() != nil && r.number > int(p.own.GetClaim().GetStart()):
-		return isInDoubt // only the longer file can finish that load
-	case !s.GetIsInDoubt():
-		return wasLoaded
-	case !p.nameHasValues && s.GetRefused() == 0:
-		return isDeleted // no delete could end the doubt
-	}
-	return isInDoubt
-}
-
-// decide returns the fate of a row, given the earlier one.
-func (p *plan) decide(r *row, earlier fate) fate {
-	args, isRefused := p.args, p.file.isRefused()
-	loadsDeleted := args.loadAgain && !isRefused && p.own.GetClaim() == nil
-
-	switch {
-	case earlier == wasLoaded || earlier == isInDoubt:
-		return earlier
-	case isRefused && (earlier == isDeleted || p.deletes.newest(r) > p.file.refusedSerial() && !args.allowOverlap):
-		return isDeleted // rule 13
-	}
-
-	covered := earlier
-	if earlier != isCovered {
-		covered = p.findCover(r)
-	}
-
-	switch {
-	case earlier == isDeleted && !loadsDeleted:
-		// Another file may have restored the row.
-		if covered == isIdentical || covered == isCovered && args.onlyNew {
-			return covered
-		}
-		return isDeleted
-	case covered == isDeleted && args.onlyNew && !loadsDeleted:
-		return isDeleted
-	case covered == isDeleted || args.allowOverlap:
-		return isSent
-	}
-	return covered
-}
-
-// decideAll decides the fate of each row, and returns an error if the file is refused.
-func (p *plan) decideAll(ctx context.Context) error {
-	if err := p.matchEdges(ctx); err != nil {
-		return err
-	}
-
-	p.segments = make([]segmentTally, len(p.own.GetSegments()))
-	p.values[wasLoaded] = p.file.valueCount
-	err := p.file.rows.each(ctx, p.start, p.file.rowCount, func(r *row) error {
-		earlier := p.earlierFate(r)
-		final := p.decide(r, earlier)
-		p.values[wasLoaded] -= r.count
-		p.values[final] += r.count
-		p.nodes[r.node].add(r, final, p.isCoverable(r))
-
-		switch {
-		case r.number > p.known:
-			if earlier == isNew && (final == isDeleted || final == isUnfinished) && p.isCoverable(r) {
-				p.leavesOut = true
-			}
-			if earlier == isNew && final == isDeleted {
-				p.nodes[r.node].leftOut = append(p.nodes[r.node].leftOut, r.unix)
-			}
-		case earlier == isDeleted:
-			p.segments[segmentOf(p.own, r)].deleted++
-		case earlier == isInDoubt:
-			p.segments[segmentOf(p.own, r)].inDoubt++
-		}
-
-		if final.sends() {
-			p.send.add(r.number)
-			p.firstLine = cmp.Or(p.firstLine, r.line)
-			p.addCorrected(r)
-		}
-		return nil
-	})
-	return cmp.Or(err, p.refuseCovered())
-}
-
 // makePlan plans the load of a file, and changes nothing.
 func (p *plan) makePlan(ctx context.Context) error {
 	f := p.file
@@ -374,104 +184,6 @@ func (p *plan) makePlan(ctx context.Context) error {
 		p.records = append(p.records, p.newReading())
 	}
 	return nil
-}
-
-func newFileID() uint32 { return 1 + rand.Uint32N(math.MaxUint32) }
-
-// describeLoadedFile returns the record of the file once all of it has been dealt with.
-func (p *plan) describeLoadedFile() *dmtv1.LoadedFile {
-	f := p.file
-	loaded := &dmtv1.LoadedFile{Id: newFileID(), HasOriginalLines: p.listsCorrected}
-	if p.own != nil {
-		loaded = proto.CloneOf(p.own)
-		loaded.HasOriginalLines = loaded.GetHasOriginalLines() && p.listsCorrected
-	}
-	loaded.Segments = p.newSegments()
-	if p.isOlderCopy {
-		return loaded
-	}
-
-	if p.own != nil && int(p.own.GetRows()) < f.rowCount {
-		earlier := append(loaded.EarlierContents, shortID(contentID(p.own.GetContent())))
-		loaded.EarlierContents = earlier[max(0, len(earlier)-maxEarlierContents):]
-	}
-	loaded.Rows = uint64(f.rowCount)
-	loaded.Content, loaded.CutContent = f.content[:], f.cutContent
-
-	// The ledger does not know which corrections an earlier release has loaded.
-	if f.RecordedSource() == "" {
-		isAdopted := func(line uint32) bool { return line > 0 && uint64(line) <= loaded.GetAdoptedLine() }
-		loaded.InvalidLines = slices.DeleteFunc(slices.Clone(f.invalidLines), isAdopted)
-	}
-	return loaded
-}
-
-// newSegments gives the present serial to each segment whose deleted rows are all dealt with.
-func (p *plan) newSegments() (segments []*dmtv1.Segment) {
-	add := func(s *dmtv1.Segment) {
-		if n := len(segments); n > 0 && segments[n-1].GetSerial() == s.GetSerial() && segments[n-1].GetIsInDoubt() == s.GetIsInDoubt() {
-			s.Refused += segments[n-1].GetRefused()
-			segments = segments[:n-1]
-		}
-		segments = append(segments, s)
-	}
-
-	start := 0
-	for i, old := range p.own.GetSegments() {
-		s, end := proto.CloneOf(old), min(p.known, int(old.GetEnd()))
-		if start < end && (p.segments[i].deleted == 0 || p.args.loadAgain && !p.file.isRefused()) {
-			renewed := &dmtv1.Segment{End: uint64(end), Serial: p.serial, IsInDoubt: p.segments[i].inDoubt > 0}
-			if p.segments[i].deleted < end-start {
-				renewed.Refused, s.Refused = s.GetRefused(), 0
-			}
-			add(renewed)
-			start = end
-		}
-		if start < int(s.GetEnd()) {
-			add(s)
-		}
-		start = int(s.GetEnd())
-	}
-
-	// The new rows stay apart, so that a doubt about them concerns no others.
-	if p.known < p.file.rowCount {
-		segments = append(segments, &dmtv1.Segment{End: uint64(p.file.rowCount), Serial: p.serial})
-	}
-	return segments
-}
-
-func (p *plan) newClaim() *dmtv1.Claim {
-	runs := p.send.runs()
-	producer := deriveID(fmt.Sprint("claim ", p.serial, p.send.start, runs), p.file.content)
-	claim := &dmtv1.Claim{
-		Producer: producer[:], ClockMs: p.clockMs, Serial: p.serial, ChunkValues: clienthook.LoadChunkValues,
-		Start: uint64(p.send.start), ForgetsFile: p.leavesOut,
-	}
-	if len(runs) <= maxClaimRuns {
-		claim.Runs = runs
-	}
-	return claim
-}
-
-// refusedBefore returns the number of the file's values that the cluster has rejected in earlier loads.
-func (p *plan) refusedBefore() (values uint64) {
-	start := 0
-	for i, s := range p.own.GetSegments() {
-		if start < p.known && !s.GetIsInDoubt() && p.segments[i].deleted < int(s.GetEnd())-start {
-			values += s.GetRefused()
-		}
-		start = int(s.GetEnd())
-	}
-	return values
-}
-
-// endsBy reports whether all rows of a claim are known to be among the first ones.
-func endsBy(claim *dmtv1.Claim, rowCount int) bool {
-	end := claim.GetStart()
-	for _, length := range claim.GetRuns() {
-		end += length
-	}
-	return end > claim.GetStart() && end <= uint64(rowCount)
 }
 
 // planFile finishes the interrupted load of a file, and plans the next.
