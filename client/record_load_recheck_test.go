@@ -9,6 +9,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -37,7 +38,7 @@ func TestLoad_RechecksLastBatchesBeforeNewOnes(t *testing.T) {
 		l.resumeAfterSeq = sent
 
 		err := loadBatches(t.Context(), l, sent+1)
-		if st := l.Stats(); err != nil || st.Known != sent*loadChunkValues || st.Counted != loadChunkValues {
+		if st := l.Stats(); err != nil || st.Known != sent*clienthook.LoadChunkValues || st.Counted != clienthook.LoadChunkValues {
 			t.Errorf("load = %+v, %v; want %d batches known and 1 counted", st, err, sent)
 		}
 	})

@@ -11,6 +11,7 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 )
 
@@ -48,7 +49,7 @@ func startLoad(t *testing.T, o LoadOptions, admit func(*dmtv1.Batch) error) (*Lo
 
 func addBatches(ctx context.Context, l *Load, batches int) error {
 	now := time.Now()
-	for range batches * loadChunkValues {
+	for range batches * clienthook.LoadChunkValues {
 		if err := l.AddInt(ctx, "m", "n", now, 1); err != nil {
 			return err
 		}
@@ -74,14 +75,14 @@ func TestLoad_WaitsWhileBatchesGetThrough(t *testing.T) {
 			if err := loadBatches(t.Context(), l, batches); err != nil {
 				t.Fatalf("one batch every %v: %v", interval, err)
 			}
-			if got := f.valueCount("m"); got != batches*loadChunkValues || l.Stats().Counted != got {
-				t.Errorf("one batch every %v: %d stored, stats %+v, want %d", interval, got, l.Stats(), batches*loadChunkValues)
+			if got := f.valueCount("m"); got != batches*clienthook.LoadChunkValues || l.Stats().Counted != got {
+				t.Errorf("one batch every %v: %d stored, stats %+v, want %d", interval, got, l.Stats(), batches*clienthook.LoadChunkValues)
 			}
 			seconds := int(time.Since(began) / time.Second)
 			if len(waits) < seconds-1 || len(waits) > seconds+1 {
 				t.Fatalf("one batch every %v: %d calls of OnWait in %d s, want one a second", interval, len(waits), seconds)
 			}
-			if last := waits[len(waits)-1]; !last.Busy || last.Err == nil || last.Acknowledged < (batches-2)*loadChunkValues {
+			if last := waits[len(waits)-1]; !last.Busy || last.Err == nil || last.Acknowledged < (batches-2)*clienthook.LoadChunkValues {
 				t.Errorf("one batch every %v: last wait = %+v, want busy and nearly done", interval, last)
 			}
 		})
@@ -112,7 +113,7 @@ func TestLoad_FailsWithoutProgress(t *testing.T) {
 			if !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), tc.err.Error()) {
 				t.Errorf("load = %v, want ErrUnavailable with a deadline and %v", err, tc.err)
 			}
-			if took := time.Since(began); took != tc.want || l.Stats().Counted != 2*loadChunkValues {
+			if took := time.Since(began); took != tc.want || l.Stats().Counted != 2*clienthook.LoadChunkValues {
 				t.Errorf("%v: failed after %v with %+v, want %v and two batches counted", tc.err, took, l.Stats(), tc.want)
 			}
 		})

@@ -44,16 +44,6 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, grid federation.Grid
 	return index, err
 }
 
-// BucketsQuery selects the buckets of DB.EachBucketWithValues.
-type BucketsQuery struct {
-	Name  string
-	Nodes []string // IDs
-	Span  window.Span
-	// VisitorOf returns the function for the buckets of a metric, or nil to skip it. That gets an index into Nodes. Neither
-	// may read from the DB.
-	VisitorOf func(window.Metric) func(node int, bucket window.Span)
-}
-
 // EachBucketWithValues visits the buckets that Sketches would return, and the quarantined ones, without reading a
 // sketch. It also reports whether the name has any values, at any time.
 func (db *DB) EachBucketWithValues(ctx context.Context, q BucketsQuery) (nameHasValues bool, _ error) {

@@ -190,6 +190,16 @@ func (g *rowGrid) widenIfCoarse(b window.Bucket) window.Bucket {
 	return b
 }
 
+// BucketsQuery selects the buckets of DB.EachBucketWithValues.
+type BucketsQuery struct {
+	Name  string
+	Nodes []string // IDs
+	Span  window.Span
+	// VisitorOf returns the function for the buckets of a metric, or nil to skip it. That gets an index into Nodes. Neither
+	// may read from the DB.
+	VisitorOf func(window.Metric) func(node int, bucket window.Span)
+}
+
 // eachBucketWithValues implements DB.EachBucketWithValues for the visible or the quarantined values.
 func (p *planner) eachBucketWithValues(q BucketsQuery) error {
 	if err := p.checkMetricKnown(); err != nil {

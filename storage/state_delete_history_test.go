@@ -193,7 +193,7 @@ func TestEachDelete_CanSkipTheDeletesThatSelectedNothing(t *testing.T) {
 	for range 2 {
 		var serials []int64
 		err := db.readCatalogue(ctx, func(v *view) error {
-			return v.eachDelete(ctx, deleteRange{name: "lat", isStored: true}, func(r *deleteRecord) error {
+			return v.eachDelete(ctx, deleteRange{name: "lat", hasStoredSpan: new(true)}, func(r *deleteRecord) error {
 				serials = append(serials, r.serial)
 				return nil
 			})

@@ -162,6 +162,9 @@ func (c *laggingCluster) lagAndWrite() {
 	_, err = c.leader.SetRetention(ctx, &dmtv1.SetRetentionRequest{Retention: "standard"})
 	c.must(err)
 
+	_, err = c.leader.WriteLoads(ctx, &dmtv1.WriteLoadsRequest{Name: "lat", Records: []*dmtv1.LoadRecord{{Id: 1, Value: []byte("fff")}}})
+	c.must(err)
+
 	c.lastIndex, _ = node.Store().Applied()
 }
 

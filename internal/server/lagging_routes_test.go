@@ -84,8 +84,9 @@ var readProbes = map[string][]readProbe{
 		{freshOrError, `{"selector": "lat{*}", "read": "$READ"}`, "fresh-route"},
 	},
 
-	dmtv1connect.TrackerCompareLoadProcedure: {
-		{freshOrError, `{"name": "lat", "from": 1, "to": 4000000000, "nodes": ["fresh-node"]}`, "fresh-node"},
+	dmtv1connect.TrackerReadLoadsProcedure: {
+		{freshOrError, `{"name": "lat", "from": 1, "to": 4000000000, "nodes": ["fresh-node"]}`, `"others": *\[\s*\{`},
+		{freshOrError, `{"name": "lat", "record_ids": [1]}`, "ZmZm"},
 	},
 
 	dmtv1connect.TrackerRetentionProcedure: {{leaderOnly, `{}`, `"6h"`}},
@@ -158,6 +159,7 @@ var writeRoutes = []string{
 	dmtv1connect.TrackerAcceptClockProcedure, dmtv1connect.TrackerSetClockProcedure,
 	dmtv1connect.TrackerSetTokenProcedure, dmtv1connect.TrackerRevokeTokenProcedure,
 	dmtv1connect.TrackerVerifyProcedure, dmtv1connect.TrackerCompactProcedure, dmtv1connect.TrackerImportProcedure,
+	dmtv1connect.TrackerWriteLoadsProcedure,
 }
 
 // statelessRoutes return nothing that the log replicates.

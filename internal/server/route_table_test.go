@@ -28,7 +28,8 @@ func TestRoutes_KindsMatchTheHandlers(t *testing.T) {
 				t.Errorf("%s is listed as a stream: %v, want %v", rt.Pattern, got, want)
 			}
 			isImport := rt.Pattern == dmtv1connect.TrackerImportProcedure || rt.Pattern == dmtv1connect.TrackerPlanImportProcedure
-			if rt.Permission == route.Member || isImport || rt.Pattern == dmtv1connect.TrackerCompareLoadProcedure {
+			isLedger := rt.Pattern == dmtv1connect.TrackerReadLoadsProcedure || rt.Pattern == dmtv1connect.TrackerWriteLoadsProcedure
+			if rt.Permission == route.Member || isImport || isLedger {
 				continue
 			}
 			writes := rt.Permission == route.Write || rt.Permission == route.ReadOrWrite
