@@ -1637,6 +1637,772 @@ func (x *AddValuesResponse) GetDuplicate() bool {
 	return false
 }
 
+type ReadLoadsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A metric name without labels.
+	Name      string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	RecordIds []uint64 `protobuf:"fixed64,2,rep,packed,name=record_ids,json=recordIds,proto3" json:"record_ids,omitempty"`
+	// Asks for the covers of these nodes that overlap the span, or its first or last day.
+	Nodes []string `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	From  int64    `protobuf:"zigzag64,4,opt,name=from,proto3" json:"from,omitempty"`
+	To    int64    `protobuf:"zigzag64,5,opt,name=to,proto3" json:"to,omitempty"`
+	// Leaves out the covers and values with another value for one of these labels; see Cover.
+	Labels []uint64 `protobuf:"fixed64,6,rep,packed,name=labels,proto3" json:"labels,omitempty"`
+	// Asks for the deletes with a higher serial that overlap the span.
+	DeletesAfter *int64 `protobuf:"varint,7,opt,name=deletes_after,json=deletesAfter,proto3,oneof" json:"deletes_after,omitempty"`
+	// Asks a cluster to treat its ledger as empty. A gateway sets it for those that do not take its writes.
+	IgnoreLedger  bool `protobuf:"varint,8,opt,name=ignore_ledger,json=ignoreLedger,proto3" json:"ignore_ledger,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadLoadsRequest) Reset() {
+	*x = ReadLoadsRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadLoadsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadLoadsRequest) ProtoMessage() {}
+
+func (x *ReadLoadsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadLoadsRequest.ProtoReflect.Descriptor instead.
+func (*ReadLoadsRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ReadLoadsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ReadLoadsRequest) GetRecordIds() []uint64 {
+	if x != nil {
+		return x.RecordIds
+	}
+	return nil
+}
+
+func (x *ReadLoadsRequest) GetNodes() []string {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ReadLoadsRequest) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *ReadLoadsRequest) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *ReadLoadsRequest) GetLabels() []uint64 {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *ReadLoadsRequest) GetDeletesAfter() int64 {
+	if x != nil && x.DeletesAfter != nil {
+		return *x.DeletesAfter
+	}
+	return 0
+}
+
+func (x *ReadLoadsRequest) GetIgnoreLedger() bool {
+	if x != nil {
+		return x.IgnoreLedger
+	}
+	return false
+}
+
+type ReadLoadsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One for each of record_ids. A missing record has no value.
+	Records []*LoadRecord `protobuf:"bytes,1,rep,name=records,proto3" json:"records,omitempty"`
+	// One for each of nodes.
+	Nodes   []*NodeCovers `protobuf:"bytes,2,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Deletes []*PastDelete `protobuf:"bytes,3,rep,name=deletes,proto3" json:"deletes,omitempty"`
+	// That of the name's newest delete, or 0.
+	Serial        int64 `protobuf:"varint,4,opt,name=serial,proto3" json:"serial,omitempty"`
+	NameHasValues bool  `protobuf:"varint,5,opt,name=name_has_values,json=nameHasValues,proto3" json:"name_has_values,omitempty"`
+	ClockMs       int64 `protobuf:"varint,6,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	// The clusters that a gateway could not ask for their values, each with its error.
+	MissingClusters []string `protobuf:"bytes,7,rep,name=missing_clusters,json=missingClusters,proto3" json:"missing_clusters,omitempty"`
+	// The time of the delete with the serial.
+	DeletedMs     int64 `protobuf:"varint,8,opt,name=deleted_ms,json=deletedMs,proto3" json:"deleted_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReadLoadsResponse) Reset() {
+	*x = ReadLoadsResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReadLoadsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReadLoadsResponse) ProtoMessage() {}
+
+func (x *ReadLoadsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReadLoadsResponse.ProtoReflect.Descriptor instead.
+func (*ReadLoadsResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ReadLoadsResponse) GetRecords() []*LoadRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *ReadLoadsResponse) GetNodes() []*NodeCovers {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *ReadLoadsResponse) GetDeletes() []*PastDelete {
+	if x != nil {
+		return x.Deletes
+	}
+	return nil
+}
+
+func (x *ReadLoadsResponse) GetSerial() int64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *ReadLoadsResponse) GetNameHasValues() bool {
+	if x != nil {
+		return x.NameHasValues
+	}
+	return false
+}
+
+func (x *ReadLoadsResponse) GetClockMs() int64 {
+	if x != nil {
+		return x.ClockMs
+	}
+	return 0
+}
+
+func (x *ReadLoadsResponse) GetMissingClusters() []string {
+	if x != nil {
+		return x.MissingClusters
+	}
+	return nil
+}
+
+func (x *ReadLoadsResponse) GetDeletedMs() int64 {
+	if x != nil {
+		return x.DeletedMs
+	}
+	return 0
+}
+
+type WriteLoadsRequest struct {
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Records []*LoadRecord          `protobuf:"bytes,2,rep,name=records,proto3" json:"records,omitempty"`
+	// The covers to add. They have only their span, edges and is_other, and take the rest from common.
+	Nodes  []*NodeCovers `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	Common *Cover        `protobuf:"bytes,4,opt,name=common,proto3" json:"common,omitempty"`
+	// The number of all nodes of the load, which limits the covers that each keeps.
+	NodeCount     uint32 `protobuf:"varint,5,opt,name=node_count,json=nodeCount,proto3" json:"node_count,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WriteLoadsRequest) Reset() {
+	*x = WriteLoadsRequest{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WriteLoadsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WriteLoadsRequest) ProtoMessage() {}
+
+func (x *WriteLoadsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WriteLoadsRequest.ProtoReflect.Descriptor instead.
+func (*WriteLoadsRequest) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *WriteLoadsRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *WriteLoadsRequest) GetRecords() []*LoadRecord {
+	if x != nil {
+		return x.Records
+	}
+	return nil
+}
+
+func (x *WriteLoadsRequest) GetNodes() []*NodeCovers {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+func (x *WriteLoadsRequest) GetCommon() *Cover {
+	if x != nil {
+		return x.Common
+	}
+	return nil
+}
+
+func (x *WriteLoadsRequest) GetNodeCount() uint32 {
+	if x != nil {
+		return x.NodeCount
+	}
+	return 0
+}
+
+type WriteLoadsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A record or a node has another version, so nothing was written.
+	HasChanged bool `protobuf:"varint,1,opt,name=has_changed,json=hasChanged,proto3" json:"has_changed,omitempty"`
+	// The number of nodes that were written, which is all or at least 128.
+	// The records are written only with the last.
+	NodeCount uint32 `protobuf:"varint,2,opt,name=node_count,json=nodeCount,proto3" json:"node_count,omitempty"`
+	// The new versions of the records.
+	Versions      []uint64 `protobuf:"fixed64,3,rep,packed,name=versions,proto3" json:"versions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WriteLoadsResponse) Reset() {
+	*x = WriteLoadsResponse{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WriteLoadsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WriteLoadsResponse) ProtoMessage() {}
+
+func (x *WriteLoadsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WriteLoadsResponse.ProtoReflect.Descriptor instead.
+func (*WriteLoadsResponse) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *WriteLoadsResponse) GetHasChanged() bool {
+	if x != nil {
+		return x.HasChanged
+	}
+	return false
+}
+
+func (x *WriteLoadsResponse) GetNodeCount() uint32 {
+	if x != nil {
+		return x.NodeCount
+	}
+	return 0
+}
+
+func (x *WriteLoadsResponse) GetVersions() []uint64 {
+	if x != nil {
+		return x.Versions
+	}
+	return nil
+}
+
+// LoadRecord is a Source, Reading or StatedUnit, which the cluster does not decode.
+type LoadRecord struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
+	// The version that was read, or 0 for a missing record.
+	Version uint64 `protobuf:"fixed64,2,opt,name=version,proto3" json:"version,omitempty"`
+	Value   []byte `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	// The record expires a week after its last change.
+	IsBrief       bool `protobuf:"varint,4,opt,name=is_brief,json=isBrief,proto3" json:"is_brief,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LoadRecord) Reset() {
+	*x = LoadRecord{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LoadRecord) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LoadRecord) ProtoMessage() {}
+
+func (x *LoadRecord) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LoadRecord.ProtoReflect.Descriptor instead.
+func (*LoadRecord) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *LoadRecord) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LoadRecord) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *LoadRecord) GetValue() []byte {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *LoadRecord) GetIsBrief() bool {
+	if x != nil {
+		return x.IsBrief
+	}
+	return false
+}
+
+type NodeCovers struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Set only in a request.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// As in LoadRecord.
+	Version uint64   `protobuf:"fixed64,2,opt,name=version,proto3" json:"version,omitempty"`
+	Covers  []*Cover `protobuf:"bytes,3,rep,name=covers,proto3" json:"covers,omitempty"`
+	// The runs of buckets with values that no cover accounts for. Set only in a response.
+	Others []*Cover `protobuf:"bytes,4,rep,name=others,proto3" json:"others,omitempty"`
+	// The runs of buckets with values in the covers. Set only in a response.
+	Filled        []*Cover `protobuf:"bytes,5,rep,name=filled,proto3" json:"filled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeCovers) Reset() {
+	*x = NodeCovers{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeCovers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeCovers) ProtoMessage() {}
+
+func (x *NodeCovers) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeCovers.ProtoReflect.Descriptor instead.
+func (*NodeCovers) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *NodeCovers) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeCovers) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *NodeCovers) GetCovers() []*Cover {
+	if x != nil {
+		return x.Covers
+	}
+	return nil
+}
+
+func (x *NodeCovers) GetOthers() []*Cover {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
+func (x *NodeCovers) GetFilled() []*Cover {
+	if x != nil {
+		return x.Filled
+	}
+	return nil
+}
+
+// PastDelete has a delete for storage.ParseHiddenDeletion.
+type PastDelete struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Serial        int64                  `protobuf:"varint,1,opt,name=serial,proto3" json:"serial,omitempty"`
+	Deletion      []byte                 `protobuf:"bytes,2,opt,name=deletion,proto3" json:"deletion,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PastDelete) Reset() {
+	*x = PastDelete{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PastDelete) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PastDelete) ProtoMessage() {}
+
+func (x *PastDelete) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PastDelete.ProtoReflect.Descriptor instead.
+func (*PastDelete) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *PastDelete) GetSerial() int64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *PastDelete) GetDeletion() []byte {
+	if x != nil {
+		return x.Deletion
+	}
+	return nil
+}
+
+// Cover is the time in which a load has stored rows on a node.
+type Cover struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	From  int64                  `protobuf:"zigzag64,1,opt,name=from,proto3" json:"from,omitempty"`
+	To    int64                  `protobuf:"zigzag64,2,opt,name=to,proto3" json:"to,omitempty"`
+	// The rows that the load has stored in its first and last second. If that is one second, last is absent.
+	First *Edge `protobuf:"bytes,3,opt,name=first,proto3" json:"first,omitempty"`
+	Last  *Edge `protobuf:"bytes,4,opt,name=last,proto3" json:"last,omitempty"`
+	// The cover stands for whole buckets with values of unknown origin.
+	IsOther bool `protobuf:"varint,5,opt,name=is_other,json=isOther,proto3" json:"is_other,omitempty"`
+	// The ID of the Source, and that of the LoadedFile in it. Both are 0 for the join of several files.
+	Source uint64 `protobuf:"fixed64,6,opt,name=source,proto3" json:"source,omitempty"`
+	File   uint32 `protobuf:"fixed32,7,opt,name=file,proto3" json:"file,omitempty"`
+	// The span of the whole file, on all nodes. It is unset with is_other.
+	FileFrom int64 `protobuf:"zigzag64,8,opt,name=file_from,json=fileFrom,proto3" json:"file_from,omitempty"`
+	FileTo   int64 `protobuf:"zigzag64,9,opt,name=file_to,json=fileTo,proto3" json:"file_to,omitempty"`
+	Serial   int64 `protobuf:"varint,10,opt,name=serial,proto3" json:"serial,omitempty"`
+	// The labels with one value throughout the file, sorted: each has 32 bits of a hash of its name, and then of its value.
+	Labels []uint64 `protobuf:"fixed64,11,rep,packed,name=labels,proto3" json:"labels,omitempty"`
+	// A hash of all label names of the file, or 0 if they are unknown.
+	LabelNames uint32 `protobuf:"fixed32,12,opt,name=label_names,json=labelNames,proto3" json:"label_names,omitempty"`
+	// The cover may have gaps, so it applies only to the buckets that have values.
+	IsSparse bool `protobuf:"varint,13,opt,name=is_sparse,json=isSparse,proto3" json:"is_sparse,omitempty"`
+	// The difference to the lowest serial of the covers that were joined.
+	SerialsBefore int64 `protobuf:"varint,14,opt,name=serials_before,json=serialsBefore,proto3" json:"serials_before,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cover) Reset() {
+	*x = Cover{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cover) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cover) ProtoMessage() {}
+
+func (x *Cover) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cover.ProtoReflect.Descriptor instead.
+func (*Cover) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *Cover) GetFrom() int64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *Cover) GetTo() int64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *Cover) GetFirst() *Edge {
+	if x != nil {
+		return x.First
+	}
+	return nil
+}
+
+func (x *Cover) GetLast() *Edge {
+	if x != nil {
+		return x.Last
+	}
+	return nil
+}
+
+func (x *Cover) GetIsOther() bool {
+	if x != nil {
+		return x.IsOther
+	}
+	return false
+}
+
+func (x *Cover) GetSource() uint64 {
+	if x != nil {
+		return x.Source
+	}
+	return 0
+}
+
+func (x *Cover) GetFile() uint32 {
+	if x != nil {
+		return x.File
+	}
+	return 0
+}
+
+func (x *Cover) GetFileFrom() int64 {
+	if x != nil {
+		return x.FileFrom
+	}
+	return 0
+}
+
+func (x *Cover) GetFileTo() int64 {
+	if x != nil {
+		return x.FileTo
+	}
+	return 0
+}
+
+func (x *Cover) GetSerial() int64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+func (x *Cover) GetLabels() []uint64 {
+	if x != nil {
+		return x.Labels
+	}
+	return nil
+}
+
+func (x *Cover) GetLabelNames() uint32 {
+	if x != nil {
+		return x.LabelNames
+	}
+	return 0
+}
+
+func (x *Cover) GetIsSparse() bool {
+	if x != nil {
+		return x.IsSparse
+	}
+	return false
+}
+
+func (x *Cover) GetSerialsBefore() int64 {
+	if x != nil {
+		return x.SerialsBefore
+	}
+	return 0
+}
+
+type Edge struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Count uint32                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	// The sum of the hashes of their whole lines.
+	Sum           uint64 `protobuf:"fixed64,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Edge) Reset() {
+	*x = Edge{}
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Edge) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Edge) ProtoMessage() {}
+
+func (x *Edge) ProtoReflect() protoreflect.Message {
+	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Edge.ProtoReflect.Descriptor instead.
+func (*Edge) Descriptor() ([]byte, []int) {
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *Edge) GetCount() uint32 {
+	if x != nil {
+		return x.Count
+	}
+	return 0
+}
+
+func (x *Edge) GetSum() uint64 {
+	if x != nil {
+		return x.Sum
+	}
+	return 0
+}
+
 type PlanImportRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of a histogram, as Prometheus spells it. Without it, the call only checks that the
@@ -1664,7 +2430,7 @@ type PlanImportRequest struct {
 
 func (x *PlanImportRequest) Reset() {
 	*x = PlanImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1676,7 +2442,7 @@ func (x *PlanImportRequest) String() string {
 func (*PlanImportRequest) ProtoMessage() {}
 
 func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[22]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1689,7 +2455,7 @@ func (x *PlanImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportRequest.ProtoReflect.Descriptor instead.
 func (*PlanImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{22}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlanImportRequest) GetName() string {
@@ -1760,7 +2526,7 @@ type SourceSeries struct {
 
 func (x *SourceSeries) Reset() {
 	*x = SourceSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1772,7 +2538,7 @@ func (x *SourceSeries) String() string {
 func (*SourceSeries) ProtoMessage() {}
 
 func (x *SourceSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[23]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1785,7 +2551,7 @@ func (x *SourceSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SourceSeries.ProtoReflect.Descriptor instead.
 func (*SourceSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{23}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SourceSeries) GetMetric() string {
@@ -1838,7 +2604,7 @@ type StoredRun struct {
 
 func (x *StoredRun) Reset() {
 	*x = StoredRun{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1850,7 +2616,7 @@ func (x *StoredRun) String() string {
 func (*StoredRun) ProtoMessage() {}
 
 func (x *StoredRun) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[24]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1863,7 +2629,7 @@ func (x *StoredRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredRun.ProtoReflect.Descriptor instead.
 func (*StoredRun) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{24}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *StoredRun) GetSeries() uint32 {
@@ -1961,7 +2727,7 @@ type ImportSpan struct {
 
 func (x *ImportSpan) Reset() {
 	*x = ImportSpan{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1973,7 +2739,7 @@ func (x *ImportSpan) String() string {
 func (*ImportSpan) ProtoMessage() {}
 
 func (x *ImportSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[25]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1986,7 +2752,7 @@ func (x *ImportSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSpan.ProtoReflect.Descriptor instead.
 func (*ImportSpan) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{25}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ImportSpan) GetFrom() int64 {
@@ -2013,7 +2779,7 @@ type ImportLayout struct {
 
 func (x *ImportLayout) Reset() {
 	*x = ImportLayout{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +2791,7 @@ func (x *ImportLayout) String() string {
 func (*ImportLayout) ProtoMessage() {}
 
 func (x *ImportLayout) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[26]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +2804,7 @@ func (x *ImportLayout) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLayout.ProtoReflect.Descriptor instead.
 func (*ImportLayout) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{26}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *ImportLayout) GetSpan() *ImportSpan {
@@ -2068,7 +2834,7 @@ type ImportSeries struct {
 
 func (x *ImportSeries) Reset() {
 	*x = ImportSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2080,7 +2846,7 @@ func (x *ImportSeries) String() string {
 func (*ImportSeries) ProtoMessage() {}
 
 func (x *ImportSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[27]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2093,7 +2859,7 @@ func (x *ImportSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportSeries.ProtoReflect.Descriptor instead.
 func (*ImportSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{27}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ImportSeries) GetHash() uint64 {
@@ -2147,7 +2913,7 @@ type PlanImportResponse struct {
 
 func (x *PlanImportResponse) Reset() {
 	*x = PlanImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2159,7 +2925,7 @@ func (x *PlanImportResponse) String() string {
 func (*PlanImportResponse) ProtoMessage() {}
 
 func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[28]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2172,7 +2938,7 @@ func (x *PlanImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanImportResponse.ProtoReflect.Descriptor instead.
 func (*PlanImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{28}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PlanImportResponse) GetNodeLabel() string {
@@ -2294,7 +3060,7 @@ type ImportRequest struct {
 
 func (x *ImportRequest) Reset() {
 	*x = ImportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2306,7 +3072,7 @@ func (x *ImportRequest) String() string {
 func (*ImportRequest) ProtoMessage() {}
 
 func (x *ImportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[29]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2319,7 +3085,7 @@ func (x *ImportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
 func (*ImportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{29}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ImportRequest) GetFrom() int64 {
@@ -2390,7 +3156,7 @@ type ImportResponse struct {
 
 func (x *ImportResponse) Reset() {
 	*x = ImportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2402,7 +3168,7 @@ func (x *ImportResponse) String() string {
 func (*ImportResponse) ProtoMessage() {}
 
 func (x *ImportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[30]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2415,7 +3181,7 @@ func (x *ImportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
 func (*ImportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{30}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ImportResponse) GetBusy() string {
@@ -2473,7 +3239,7 @@ type ImportOutcome struct {
 
 func (x *ImportOutcome) Reset() {
 	*x = ImportOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2485,7 +3251,7 @@ func (x *ImportOutcome) String() string {
 func (*ImportOutcome) ProtoMessage() {}
 
 func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[31]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2498,7 +3264,7 @@ func (x *ImportOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportOutcome.ProtoReflect.Descriptor instead.
 func (*ImportOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{31}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ImportOutcome) GetOutcome() string {
@@ -2537,7 +3303,7 @@ type ImportLoadRequest struct {
 
 func (x *ImportLoadRequest) Reset() {
 	*x = ImportLoadRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2549,7 +3315,7 @@ func (x *ImportLoadRequest) String() string {
 func (*ImportLoadRequest) ProtoMessage() {}
 
 func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[32]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2562,7 +3328,7 @@ func (x *ImportLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadRequest.ProtoReflect.Descriptor instead.
 func (*ImportLoadRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{32}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
 }
 
 type ImportLoadResponse struct {
@@ -2576,7 +3342,7 @@ type ImportLoadResponse struct {
 
 func (x *ImportLoadResponse) Reset() {
 	*x = ImportLoadResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2588,7 +3354,7 @@ func (x *ImportLoadResponse) String() string {
 func (*ImportLoadResponse) ProtoMessage() {}
 
 func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[33]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2601,7 +3367,7 @@ func (x *ImportLoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ImportLoadResponse.ProtoReflect.Descriptor instead.
 func (*ImportLoadResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{33}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *ImportLoadResponse) GetAppliedIndex() uint64 {
@@ -2731,7 +3497,7 @@ type QueryRequest struct {
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +3509,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[34]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +3522,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{34}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *QueryRequest) GetMetric() string {
@@ -3045,7 +3811,7 @@ type ResultSeries struct {
 
 func (x *ResultSeries) Reset() {
 	*x = ResultSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3057,7 +3823,7 @@ func (x *ResultSeries) String() string {
 func (*ResultSeries) ProtoMessage() {}
 
 func (x *ResultSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[35]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3070,7 +3836,7 @@ func (x *ResultSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResultSeries.ProtoReflect.Descriptor instead.
 func (*ResultSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{35}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ResultSeries) GetValues() []string {
@@ -3139,7 +3905,7 @@ type QueryResponse struct {
 
 func (x *QueryResponse) Reset() {
 	*x = QueryResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3917,7 @@ func (x *QueryResponse) String() string {
 func (*QueryResponse) ProtoMessage() {}
 
 func (x *QueryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[36]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3930,7 @@ func (x *QueryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryResponse.ProtoReflect.Descriptor instead.
 func (*QueryResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{36}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *QueryResponse) GetMetric() string {
@@ -3341,7 +4107,7 @@ type Calendar struct {
 
 func (x *Calendar) Reset() {
 	*x = Calendar{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3353,7 +4119,7 @@ func (x *Calendar) String() string {
 func (*Calendar) ProtoMessage() {}
 
 func (x *Calendar) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[37]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3366,7 +4132,7 @@ func (x *Calendar) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Calendar.ProtoReflect.Descriptor instead.
 func (*Calendar) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{37}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Calendar) GetPeriod() string {
@@ -3420,7 +4186,7 @@ type NodeMatches struct {
 
 func (x *NodeMatches) Reset() {
 	*x = NodeMatches{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3432,7 +4198,7 @@ func (x *NodeMatches) String() string {
 func (*NodeMatches) ProtoMessage() {}
 
 func (x *NodeMatches) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[38]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3445,7 +4211,7 @@ func (x *NodeMatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatches.ProtoReflect.Descriptor instead.
 func (*NodeMatches) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{38}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NodeMatches) GetList() []*NodeMatch {
@@ -3476,7 +4242,7 @@ type NodeMatch struct {
 
 func (x *NodeMatch) Reset() {
 	*x = NodeMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3488,7 +4254,7 @@ func (x *NodeMatch) String() string {
 func (*NodeMatch) ProtoMessage() {}
 
 func (x *NodeMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[39]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3501,7 +4267,7 @@ func (x *NodeMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeMatch.ProtoReflect.Descriptor instead.
 func (*NodeMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{39}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *NodeMatch) GetText() string {
@@ -3561,7 +4327,7 @@ type MatchNodesRequest struct {
 
 func (x *MatchNodesRequest) Reset() {
 	*x = MatchNodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3573,7 +4339,7 @@ func (x *MatchNodesRequest) String() string {
 func (*MatchNodesRequest) ProtoMessage() {}
 
 func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[40]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3586,7 +4352,7 @@ func (x *MatchNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesRequest.ProtoReflect.Descriptor instead.
 func (*MatchNodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{40}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *MatchNodesRequest) GetMetric() string {
@@ -3627,7 +4393,7 @@ type MatchNodesResponse struct {
 
 func (x *MatchNodesResponse) Reset() {
 	*x = MatchNodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3639,7 +4405,7 @@ func (x *MatchNodesResponse) String() string {
 func (*MatchNodesResponse) ProtoMessage() {}
 
 func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[41]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3652,7 +4418,7 @@ func (x *MatchNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MatchNodesResponse.ProtoReflect.Descriptor instead.
 func (*MatchNodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{41}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *MatchNodesResponse) GetMatches() *NodeMatches {
@@ -3677,7 +4443,7 @@ type QueryStreamResponse struct {
 
 func (x *QueryStreamResponse) Reset() {
 	*x = QueryStreamResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +4455,7 @@ func (x *QueryStreamResponse) String() string {
 func (*QueryStreamResponse) ProtoMessage() {}
 
 func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[42]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +4468,7 @@ func (x *QueryStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamResponse.ProtoReflect.Descriptor instead.
 func (*QueryStreamResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{42}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *QueryStreamResponse) GetHead() *QueryResponse {
@@ -3736,7 +4502,7 @@ type QueryStreamEnd struct {
 
 func (x *QueryStreamEnd) Reset() {
 	*x = QueryStreamEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3748,7 +4514,7 @@ func (x *QueryStreamEnd) String() string {
 func (*QueryStreamEnd) ProtoMessage() {}
 
 func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[43]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3761,7 +4527,7 @@ func (x *QueryStreamEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryStreamEnd.ProtoReflect.Descriptor instead.
 func (*QueryStreamEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{43}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *QueryStreamEnd) GetResults() uint64 {
@@ -3805,7 +4571,7 @@ type Completeness struct {
 
 func (x *Completeness) Reset() {
 	*x = Completeness{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3817,7 +4583,7 @@ func (x *Completeness) String() string {
 func (*Completeness) ProtoMessage() {}
 
 func (x *Completeness) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[44]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3830,7 +4596,7 @@ func (x *Completeness) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completeness.ProtoReflect.Descriptor instead.
 func (*Completeness) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{44}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Completeness) GetExpectedFrom() *timestamppb.Timestamp {
@@ -3937,7 +4703,7 @@ type ReplacedNodes struct {
 
 func (x *ReplacedNodes) Reset() {
 	*x = ReplacedNodes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3949,7 +4715,7 @@ func (x *ReplacedNodes) String() string {
 func (*ReplacedNodes) ProtoMessage() {}
 
 func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[45]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3962,7 +4728,7 @@ func (x *ReplacedNodes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacedNodes.ProtoReflect.Descriptor instead.
 func (*ReplacedNodes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{45}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ReplacedNodes) GetCount() int32 {
@@ -3990,7 +4756,7 @@ type MissingNode struct {
 
 func (x *MissingNode) Reset() {
 	*x = MissingNode{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4002,7 +4768,7 @@ func (x *MissingNode) String() string {
 func (*MissingNode) ProtoMessage() {}
 
 func (x *MissingNode) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[46]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4015,7 +4781,7 @@ func (x *MissingNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MissingNode.ProtoReflect.Descriptor instead.
 func (*MissingNode) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{46}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *MissingNode) GetNode() string {
@@ -4073,7 +4839,7 @@ type Result struct {
 
 func (x *Result) Reset() {
 	*x = Result{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4085,7 +4851,7 @@ func (x *Result) String() string {
 func (*Result) ProtoMessage() {}
 
 func (x *Result) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[47]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4098,7 +4864,7 @@ func (x *Result) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Result.ProtoReflect.Descriptor instead.
 func (*Result) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{47}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Result) GetNode() string {
@@ -4238,7 +5004,7 @@ type Extremes struct {
 
 func (x *Extremes) Reset() {
 	*x = Extremes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4250,7 +5016,7 @@ func (x *Extremes) String() string {
 func (*Extremes) ProtoMessage() {}
 
 func (x *Extremes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[48]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4263,7 +5029,7 @@ func (x *Extremes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Extremes.ProtoReflect.Descriptor instead.
 func (*Extremes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{48}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Extremes) GetMin() *QuantileEstimate {
@@ -4291,7 +5057,7 @@ type Resolutions struct {
 
 func (x *Resolutions) Reset() {
 	*x = Resolutions{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4303,7 +5069,7 @@ func (x *Resolutions) String() string {
 func (*Resolutions) ProtoMessage() {}
 
 func (x *Resolutions) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[49]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4316,7 +5082,7 @@ func (x *Resolutions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolutions.ProtoReflect.Descriptor instead.
 func (*Resolutions) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{49}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Resolutions) GetParts() []*Resolution {
@@ -4341,7 +5107,7 @@ type Resolution struct {
 
 func (x *Resolution) Reset() {
 	*x = Resolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4353,7 +5119,7 @@ func (x *Resolution) String() string {
 func (*Resolution) ProtoMessage() {}
 
 func (x *Resolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[50]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4366,7 +5132,7 @@ func (x *Resolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resolution.ProtoReflect.Descriptor instead.
 func (*Resolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{50}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Resolution) GetExplicit() bool {
@@ -4415,7 +5181,7 @@ type Votes struct {
 
 func (x *Votes) Reset() {
 	*x = Votes{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4427,7 +5193,7 @@ func (x *Votes) String() string {
 func (*Votes) ProtoMessage() {}
 
 func (x *Votes) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[51]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4440,7 +5206,7 @@ func (x *Votes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Votes.ProtoReflect.Descriptor instead.
 func (*Votes) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{51}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Votes) GetNode() string {
@@ -4491,7 +5257,7 @@ type Shape struct {
 
 func (x *Shape) Reset() {
 	*x = Shape{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4503,7 +5269,7 @@ func (x *Shape) String() string {
 func (*Shape) ProtoMessage() {}
 
 func (x *Shape) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[52]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4516,7 +5282,7 @@ func (x *Shape) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shape.ProtoReflect.Descriptor instead.
 func (*Shape) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{52}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Shape) GetCounts() []*RangeCount {
@@ -4560,7 +5326,7 @@ type RangeCount struct {
 
 func (x *RangeCount) Reset() {
 	*x = RangeCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4572,7 +5338,7 @@ func (x *RangeCount) String() string {
 func (*RangeCount) ProtoMessage() {}
 
 func (x *RangeCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[53]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4585,7 +5351,7 @@ func (x *RangeCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeCount.ProtoReflect.Descriptor instead.
 func (*RangeCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{53}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RangeCount) GetRange() string {
@@ -4667,7 +5433,7 @@ type StatEstimate struct {
 
 func (x *StatEstimate) Reset() {
 	*x = StatEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4679,7 +5445,7 @@ func (x *StatEstimate) String() string {
 func (*StatEstimate) ProtoMessage() {}
 
 func (x *StatEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[54]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4692,7 +5458,7 @@ func (x *StatEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatEstimate.ProtoReflect.Descriptor instead.
 func (*StatEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{54}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *StatEstimate) GetStat() string {
@@ -4771,7 +5537,7 @@ type Histogram struct {
 
 func (x *Histogram) Reset() {
 	*x = Histogram{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4783,7 +5549,7 @@ func (x *Histogram) String() string {
 func (*Histogram) ProtoMessage() {}
 
 func (x *Histogram) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[55]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4796,7 +5562,7 @@ func (x *Histogram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Histogram.ProtoReflect.Descriptor instead.
 func (*Histogram) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{55}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Histogram) GetEdges() []*structpb.Value {
@@ -4839,7 +5605,7 @@ type BinCount struct {
 
 func (x *BinCount) Reset() {
 	*x = BinCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4851,7 +5617,7 @@ func (x *BinCount) String() string {
 func (*BinCount) ProtoMessage() {}
 
 func (x *BinCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[56]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4864,7 +5630,7 @@ func (x *BinCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BinCount.ProtoReflect.Descriptor instead.
 func (*BinCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{56}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *BinCount) GetCount() uint64 {
@@ -4913,7 +5679,7 @@ type QuantileEstimate struct {
 
 func (x *QuantileEstimate) Reset() {
 	*x = QuantileEstimate{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4925,7 +5691,7 @@ func (x *QuantileEstimate) String() string {
 func (*QuantileEstimate) ProtoMessage() {}
 
 func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[57]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4938,7 +5704,7 @@ func (x *QuantileEstimate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileEstimate.ProtoReflect.Descriptor instead.
 func (*QuantileEstimate) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{57}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *QuantileEstimate) GetQ() float64 {
@@ -5019,7 +5785,7 @@ type WatchRequest struct {
 
 func (x *WatchRequest) Reset() {
 	*x = WatchRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5031,7 +5797,7 @@ func (x *WatchRequest) String() string {
 func (*WatchRequest) ProtoMessage() {}
 
 func (x *WatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[58]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5044,7 +5810,7 @@ func (x *WatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRequest.ProtoReflect.Descriptor instead.
 func (*WatchRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{58}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WatchRequest) GetQuery() *QueryRequest {
@@ -5081,7 +5847,7 @@ type WatchResponse struct {
 
 func (x *WatchResponse) Reset() {
 	*x = WatchResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5093,7 +5859,7 @@ func (x *WatchResponse) String() string {
 func (*WatchResponse) ProtoMessage() {}
 
 func (x *WatchResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[59]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5106,7 +5872,7 @@ func (x *WatchResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchResponse.ProtoReflect.Descriptor instead.
 func (*WatchResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{59}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WatchResponse) GetAnswer() *QueryResponse {
@@ -5149,7 +5915,7 @@ type MetricsRequest struct {
 
 func (x *MetricsRequest) Reset() {
 	*x = MetricsRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5161,7 +5927,7 @@ func (x *MetricsRequest) String() string {
 func (*MetricsRequest) ProtoMessage() {}
 
 func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[60]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5174,7 +5940,7 @@ func (x *MetricsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsRequest.ProtoReflect.Descriptor instead.
 func (*MetricsRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{60}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *MetricsRequest) GetRead() string {
@@ -5259,7 +6025,7 @@ type MetricsResponse struct {
 
 func (x *MetricsResponse) Reset() {
 	*x = MetricsResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5271,7 +6037,7 @@ func (x *MetricsResponse) String() string {
 func (*MetricsResponse) ProtoMessage() {}
 
 func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[61]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5284,7 +6050,7 @@ func (x *MetricsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricsResponse.ProtoReflect.Descriptor instead.
 func (*MetricsResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{61}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *MetricsResponse) GetMetrics() []*MetricInfo {
@@ -5339,7 +6105,7 @@ type LabelNames struct {
 
 func (x *LabelNames) Reset() {
 	*x = LabelNames{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5351,7 +6117,7 @@ func (x *LabelNames) String() string {
 func (*LabelNames) ProtoMessage() {}
 
 func (x *LabelNames) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[62]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5364,7 +6130,7 @@ func (x *LabelNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelNames.ProtoReflect.Descriptor instead.
 func (*LabelNames) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{62}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LabelNames) GetNames() []string {
@@ -5388,7 +6154,7 @@ type LabelSetMatch struct {
 
 func (x *LabelSetMatch) Reset() {
 	*x = LabelSetMatch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5400,7 +6166,7 @@ func (x *LabelSetMatch) String() string {
 func (*LabelSetMatch) ProtoMessage() {}
 
 func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[63]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5413,7 +6179,7 @@ func (x *LabelSetMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetMatch.ProtoReflect.Descriptor instead.
 func (*LabelSetMatch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{63}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *LabelSetMatch) GetVisible() *LabelSetCount {
@@ -5449,7 +6215,7 @@ type LabelSetCount struct {
 
 func (x *LabelSetCount) Reset() {
 	*x = LabelSetCount{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5461,7 +6227,7 @@ func (x *LabelSetCount) String() string {
 func (*LabelSetCount) ProtoMessage() {}
 
 func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[64]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5474,7 +6240,7 @@ func (x *LabelSetCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LabelSetCount.ProtoReflect.Descriptor instead.
 func (*LabelSetCount) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{64}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *LabelSetCount) GetMatched() uint32 {
@@ -5515,7 +6281,7 @@ type MetricInfo struct {
 
 func (x *MetricInfo) Reset() {
 	*x = MetricInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5527,7 +6293,7 @@ func (x *MetricInfo) String() string {
 func (*MetricInfo) ProtoMessage() {}
 
 func (x *MetricInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[65]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5540,7 +6306,7 @@ func (x *MetricInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricInfo.ProtoReflect.Descriptor instead.
 func (*MetricInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{65}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *MetricInfo) GetMetric() string {
@@ -5609,7 +6375,7 @@ type NodesRequest struct {
 
 func (x *NodesRequest) Reset() {
 	*x = NodesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5621,7 +6387,7 @@ func (x *NodesRequest) String() string {
 func (*NodesRequest) ProtoMessage() {}
 
 func (x *NodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[66]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5634,7 +6400,7 @@ func (x *NodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesRequest.ProtoReflect.Descriptor instead.
 func (*NodesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{66}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *NodesRequest) GetMetric() string {
@@ -5685,7 +6451,7 @@ type NodesResponse struct {
 
 func (x *NodesResponse) Reset() {
 	*x = NodesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5697,7 +6463,7 @@ func (x *NodesResponse) String() string {
 func (*NodesResponse) ProtoMessage() {}
 
 func (x *NodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[67]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5710,7 +6476,7 @@ func (x *NodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodesResponse.ProtoReflect.Descriptor instead.
 func (*NodesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{67}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *NodesResponse) GetNodes() []*NodeInfo {
@@ -5748,7 +6514,7 @@ type NodeInfo struct {
 
 func (x *NodeInfo) Reset() {
 	*x = NodeInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5760,7 +6526,7 @@ func (x *NodeInfo) String() string {
 func (*NodeInfo) ProtoMessage() {}
 
 func (x *NodeInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[68]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5773,7 +6539,7 @@ func (x *NodeInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeInfo.ProtoReflect.Descriptor instead.
 func (*NodeInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{68}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *NodeInfo) GetNode() string {
@@ -5843,7 +6609,7 @@ type SketchesRequest struct {
 
 func (x *SketchesRequest) Reset() {
 	*x = SketchesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5855,7 +6621,7 @@ func (x *SketchesRequest) String() string {
 func (*SketchesRequest) ProtoMessage() {}
 
 func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[69]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5868,7 +6634,7 @@ func (x *SketchesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesRequest.ProtoReflect.Descriptor instead.
 func (*SketchesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{69}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SketchesRequest) GetMetric() string {
@@ -6001,7 +6767,7 @@ type SketchesResponse struct {
 
 func (x *SketchesResponse) Reset() {
 	*x = SketchesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6013,7 +6779,7 @@ func (x *SketchesResponse) String() string {
 func (*SketchesResponse) ProtoMessage() {}
 
 func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[70]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6026,7 +6792,7 @@ func (x *SketchesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SketchesResponse.ProtoReflect.Descriptor instead.
 func (*SketchesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{70}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SketchesResponse) GetSketches() []*BucketSketch {
@@ -6086,7 +6852,7 @@ type BucketSketch struct {
 
 func (x *BucketSketch) Reset() {
 	*x = BucketSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6098,7 +6864,7 @@ func (x *BucketSketch) String() string {
 func (*BucketSketch) ProtoMessage() {}
 
 func (x *BucketSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[71]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6111,7 +6877,7 @@ func (x *BucketSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BucketSketch.ProtoReflect.Descriptor instead.
 func (*BucketSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{71}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *BucketSketch) GetMetric() string {
@@ -6182,7 +6948,7 @@ type DeleteRequest struct {
 
 func (x *DeleteRequest) Reset() {
 	*x = DeleteRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6194,7 +6960,7 @@ func (x *DeleteRequest) String() string {
 func (*DeleteRequest) ProtoMessage() {}
 
 func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[72]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6207,7 +6973,7 @@ func (x *DeleteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{72}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *DeleteRequest) GetMetric() string {
@@ -6309,7 +7075,7 @@ type DeleteResponse struct {
 
 func (x *DeleteResponse) Reset() {
 	*x = DeleteResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6321,7 +7087,7 @@ func (x *DeleteResponse) String() string {
 func (*DeleteResponse) ProtoMessage() {}
 
 func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[73]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6334,7 +7100,7 @@ func (x *DeleteResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteResponse.ProtoReflect.Descriptor instead.
 func (*DeleteResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{73}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *DeleteResponse) GetFrom() *timestamppb.Timestamp {
@@ -6419,7 +7185,7 @@ type LostResolution struct {
 
 func (x *LostResolution) Reset() {
 	*x = LostResolution{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6431,7 +7197,7 @@ func (x *LostResolution) String() string {
 func (*LostResolution) ProtoMessage() {}
 
 func (x *LostResolution) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[74]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6444,7 +7210,7 @@ func (x *LostResolution) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostResolution.ProtoReflect.Descriptor instead.
 func (*LostResolution) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{74}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LostResolution) GetFrom() *timestamppb.Timestamp {
@@ -6496,7 +7262,7 @@ type QuarantineRequest struct {
 
 func (x *QuarantineRequest) Reset() {
 	*x = QuarantineRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6508,7 +7274,7 @@ func (x *QuarantineRequest) String() string {
 func (*QuarantineRequest) ProtoMessage() {}
 
 func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[75]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6521,7 +7287,7 @@ func (x *QuarantineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineRequest.ProtoReflect.Descriptor instead.
 func (*QuarantineRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{75}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *QuarantineRequest) GetMetric() string {
@@ -6629,7 +7395,7 @@ type QuarantineResponse struct {
 
 func (x *QuarantineResponse) Reset() {
 	*x = QuarantineResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6641,7 +7407,7 @@ func (x *QuarantineResponse) String() string {
 func (*QuarantineResponse) ProtoMessage() {}
 
 func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[76]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6654,7 +7420,7 @@ func (x *QuarantineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineResponse.ProtoReflect.Descriptor instead.
 func (*QuarantineResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{76}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *QuarantineResponse) GetFrom() *timestamppb.Timestamp {
@@ -6738,7 +7504,7 @@ type PlanRemovalRequest struct {
 
 func (x *PlanRemovalRequest) Reset() {
 	*x = PlanRemovalRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6750,7 +7516,7 @@ func (x *PlanRemovalRequest) String() string {
 func (*PlanRemovalRequest) ProtoMessage() {}
 
 func (x *PlanRemovalRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[77]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6763,7 +7529,7 @@ func (x *PlanRemovalRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRemovalRequest.ProtoReflect.Descriptor instead.
 func (*PlanRemovalRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{77}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *PlanRemovalRequest) GetRequest() *QuarantineRequest {
@@ -6796,7 +7562,7 @@ type PlanRemovalResponse struct {
 
 func (x *PlanRemovalResponse) Reset() {
 	*x = PlanRemovalResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6808,7 +7574,7 @@ func (x *PlanRemovalResponse) String() string {
 func (*PlanRemovalResponse) ProtoMessage() {}
 
 func (x *PlanRemovalResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[78]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6821,7 +7587,7 @@ func (x *PlanRemovalResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRemovalResponse.ProtoReflect.Descriptor instead.
 func (*PlanRemovalResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{78}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *PlanRemovalResponse) GetFrom() *timestamppb.Timestamp {
@@ -6863,7 +7629,7 @@ type ReleasedSeries struct {
 
 func (x *ReleasedSeries) Reset() {
 	*x = ReleasedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6875,7 +7641,7 @@ func (x *ReleasedSeries) String() string {
 func (*ReleasedSeries) ProtoMessage() {}
 
 func (x *ReleasedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[79]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6888,7 +7654,7 @@ func (x *ReleasedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleasedSeries.ProtoReflect.Descriptor instead.
 func (*ReleasedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{79}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ReleasedSeries) GetMetric() string {
@@ -6918,7 +7684,7 @@ type QuarantinesRequest struct {
 
 func (x *QuarantinesRequest) Reset() {
 	*x = QuarantinesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6930,7 +7696,7 @@ func (x *QuarantinesRequest) String() string {
 func (*QuarantinesRequest) ProtoMessage() {}
 
 func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[80]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6943,7 +7709,7 @@ func (x *QuarantinesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesRequest.ProtoReflect.Descriptor instead.
 func (*QuarantinesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{80}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *QuarantinesRequest) GetRead() string {
@@ -6980,7 +7746,7 @@ type QuarantinesResponse struct {
 
 func (x *QuarantinesResponse) Reset() {
 	*x = QuarantinesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6992,7 +7758,7 @@ func (x *QuarantinesResponse) String() string {
 func (*QuarantinesResponse) ProtoMessage() {}
 
 func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[81]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7005,7 +7771,7 @@ func (x *QuarantinesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantinesResponse.ProtoReflect.Descriptor instead.
 func (*QuarantinesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{81}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *QuarantinesResponse) GetQuarantines() []*QuarantineInfo {
@@ -7058,7 +7824,7 @@ type QuarantineInfo struct {
 
 func (x *QuarantineInfo) Reset() {
 	*x = QuarantineInfo{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7070,7 +7836,7 @@ func (x *QuarantineInfo) String() string {
 func (*QuarantineInfo) ProtoMessage() {}
 
 func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[82]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7083,7 +7849,7 @@ func (x *QuarantineInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuarantineInfo.ProtoReflect.Descriptor instead.
 func (*QuarantineInfo) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{82}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *QuarantineInfo) GetMetric() string {
@@ -7206,7 +7972,7 @@ type OutliersRequest struct {
 
 func (x *OutliersRequest) Reset() {
 	*x = OutliersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7218,7 +7984,7 @@ func (x *OutliersRequest) String() string {
 func (*OutliersRequest) ProtoMessage() {}
 
 func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[83]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7231,7 +7997,7 @@ func (x *OutliersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersRequest.ProtoReflect.Descriptor instead.
 func (*OutliersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{83}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *OutliersRequest) GetMetric() string {
@@ -7403,7 +8169,7 @@ type OutliersResponse struct {
 
 func (x *OutliersResponse) Reset() {
 	*x = OutliersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7415,7 +8181,7 @@ func (x *OutliersResponse) String() string {
 func (*OutliersResponse) ProtoMessage() {}
 
 func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[84]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7428,7 +8194,7 @@ func (x *OutliersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutliersResponse.ProtoReflect.Descriptor instead.
 func (*OutliersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{84}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *OutliersResponse) GetMetric() string {
@@ -7610,7 +8376,7 @@ type Outlier struct {
 
 func (x *Outlier) Reset() {
 	*x = Outlier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7622,7 +8388,7 @@ func (x *Outlier) String() string {
 func (*Outlier) ProtoMessage() {}
 
 func (x *Outlier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[85]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7635,7 +8401,7 @@ func (x *Outlier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outlier.ProtoReflect.Descriptor instead.
 func (*Outlier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{85}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Outlier) GetNode() string {
@@ -7711,7 +8477,7 @@ type Interval struct {
 
 func (x *Interval) Reset() {
 	*x = Interval{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7723,7 +8489,7 @@ func (x *Interval) String() string {
 func (*Interval) ProtoMessage() {}
 
 func (x *Interval) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[86]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7736,7 +8502,7 @@ func (x *Interval) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Interval.ProtoReflect.Descriptor instead.
 func (*Interval) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{86}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Interval) GetValue() *structpb.Value {
@@ -7812,7 +8578,7 @@ type ExplainRequest struct {
 
 func (x *ExplainRequest) Reset() {
 	*x = ExplainRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7824,7 +8590,7 @@ func (x *ExplainRequest) String() string {
 func (*ExplainRequest) ProtoMessage() {}
 
 func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[87]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7837,7 +8603,7 @@ func (x *ExplainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainRequest.ProtoReflect.Descriptor instead.
 func (*ExplainRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{87}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *ExplainRequest) GetMetric() string {
@@ -8038,7 +8804,7 @@ type ExplainResponse struct {
 
 func (x *ExplainResponse) Reset() {
 	*x = ExplainResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8050,7 +8816,7 @@ func (x *ExplainResponse) String() string {
 func (*ExplainResponse) ProtoMessage() {}
 
 func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[88]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8063,7 +8829,7 @@ func (x *ExplainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainResponse.ProtoReflect.Descriptor instead.
 func (*ExplainResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{88}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ExplainResponse) GetVerdict() string {
@@ -8222,7 +8988,7 @@ type ComparedWindow struct {
 
 func (x *ComparedWindow) Reset() {
 	*x = ComparedWindow{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8234,7 +9000,7 @@ func (x *ComparedWindow) String() string {
 func (*ComparedWindow) ProtoMessage() {}
 
 func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[89]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8247,7 +9013,7 @@ func (x *ComparedWindow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ComparedWindow.ProtoReflect.Descriptor instead.
 func (*ComparedWindow) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{89}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ComparedWindow) GetMetric() string {
@@ -8322,7 +9088,7 @@ type Cause struct {
 
 func (x *Cause) Reset() {
 	*x = Cause{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8334,7 +9100,7 @@ func (x *Cause) String() string {
 func (*Cause) ProtoMessage() {}
 
 func (x *Cause) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[90]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8347,7 +9113,7 @@ func (x *Cause) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cause.ProtoReflect.Descriptor instead.
 func (*Cause) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{90}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Cause) GetLabels() map[string]string {
@@ -8428,7 +9194,7 @@ type Mover struct {
 
 func (x *Mover) Reset() {
 	*x = Mover{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8440,7 +9206,7 @@ func (x *Mover) String() string {
 func (*Mover) ProtoMessage() {}
 
 func (x *Mover) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[91]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8453,7 +9219,7 @@ func (x *Mover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mover.ProtoReflect.Descriptor instead.
 func (*Mover) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{91}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Mover) GetLabels() map[string]string {
@@ -8538,7 +9304,7 @@ type Replacement struct {
 
 func (x *Replacement) Reset() {
 	*x = Replacement{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8550,7 +9316,7 @@ func (x *Replacement) String() string {
 func (*Replacement) ProtoMessage() {}
 
 func (x *Replacement) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[92]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8563,7 +9329,7 @@ func (x *Replacement) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Replacement.ProtoReflect.Descriptor instead.
 func (*Replacement) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{92}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Replacement) GetLabel() string {
@@ -8626,7 +9392,7 @@ type QuantileChange struct {
 
 func (x *QuantileChange) Reset() {
 	*x = QuantileChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8638,7 +9404,7 @@ func (x *QuantileChange) String() string {
 func (*QuantileChange) ProtoMessage() {}
 
 func (x *QuantileChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[93]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8651,7 +9417,7 @@ func (x *QuantileChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuantileChange.ProtoReflect.Descriptor instead.
 func (*QuantileChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{93}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *QuantileChange) GetQ() float64 {
@@ -8679,7 +9445,7 @@ type Comparison struct {
 
 func (x *Comparison) Reset() {
 	*x = Comparison{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8691,7 +9457,7 @@ func (x *Comparison) String() string {
 func (*Comparison) ProtoMessage() {}
 
 func (x *Comparison) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[94]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8704,7 +9470,7 @@ func (x *Comparison) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Comparison.ProtoReflect.Descriptor instead.
 func (*Comparison) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{94}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Comparison) GetBase() *Portion {
@@ -8734,7 +9500,7 @@ type Portion struct {
 
 func (x *Portion) Reset() {
 	*x = Portion{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8746,7 +9512,7 @@ func (x *Portion) String() string {
 func (*Portion) ProtoMessage() {}
 
 func (x *Portion) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[95]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8759,7 +9525,7 @@ func (x *Portion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Portion.ProtoReflect.Descriptor instead.
 func (*Portion) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{95}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Portion) GetCount() uint64 {
@@ -8794,7 +9560,7 @@ type StatusRequest struct {
 
 func (x *StatusRequest) Reset() {
 	*x = StatusRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8806,7 +9572,7 @@ func (x *StatusRequest) String() string {
 func (*StatusRequest) ProtoMessage() {}
 
 func (x *StatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[96]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8819,7 +9585,7 @@ func (x *StatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusRequest.ProtoReflect.Descriptor instead.
 func (*StatusRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{96}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *StatusRequest) GetClusters() string {
@@ -8903,7 +9669,7 @@ type StatusResponse struct {
 
 func (x *StatusResponse) Reset() {
 	*x = StatusResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8915,7 +9681,7 @@ func (x *StatusResponse) String() string {
 func (*StatusResponse) ProtoMessage() {}
 
 func (x *StatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[97]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8928,7 +9694,7 @@ func (x *StatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatusResponse.ProtoReflect.Descriptor instead.
 func (*StatusResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{97}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *StatusResponse) GetClusterId() string {
@@ -9179,7 +9945,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9191,7 +9957,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[98]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9204,7 +9970,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{98}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *GatewayStatus) GetClusters() []*ClusterStatus {
@@ -9234,7 +10000,7 @@ type ClusterStatus struct {
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9246,7 +10012,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[99]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9259,7 +10025,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{99}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *ClusterStatus) GetName() string {
@@ -9312,7 +10078,7 @@ type SharedSeriesRequest struct {
 
 func (x *SharedSeriesRequest) Reset() {
 	*x = SharedSeriesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9324,7 +10090,7 @@ func (x *SharedSeriesRequest) String() string {
 func (*SharedSeriesRequest) ProtoMessage() {}
 
 func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[100]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9337,7 +10103,7 @@ func (x *SharedSeriesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesRequest.ProtoReflect.Descriptor instead.
 func (*SharedSeriesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{100}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
 }
 
 type SharedSeriesResponse struct {
@@ -9354,7 +10120,7 @@ type SharedSeriesResponse struct {
 
 func (x *SharedSeriesResponse) Reset() {
 	*x = SharedSeriesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9366,7 +10132,7 @@ func (x *SharedSeriesResponse) String() string {
 func (*SharedSeriesResponse) ProtoMessage() {}
 
 func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[101]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9379,7 +10145,7 @@ func (x *SharedSeriesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeriesResponse.ProtoReflect.Descriptor instead.
 func (*SharedSeriesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{101}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *SharedSeriesResponse) GetSeries() []*SharedSeries {
@@ -9415,7 +10181,7 @@ type SharedSeries struct {
 
 func (x *SharedSeries) Reset() {
 	*x = SharedSeries{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9427,7 +10193,7 @@ func (x *SharedSeries) String() string {
 func (*SharedSeries) ProtoMessage() {}
 
 func (x *SharedSeries) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[102]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9440,7 +10206,7 @@ func (x *SharedSeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SharedSeries.ProtoReflect.Descriptor instead.
 func (*SharedSeries) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{102}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *SharedSeries) GetMetric() string {
@@ -9477,7 +10243,7 @@ type LogHold struct {
 
 func (x *LogHold) Reset() {
 	*x = LogHold{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9489,7 +10255,7 @@ func (x *LogHold) String() string {
 func (*LogHold) ProtoMessage() {}
 
 func (x *LogHold) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[103]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9502,7 +10268,7 @@ func (x *LogHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogHold.ProtoReflect.Descriptor instead.
 func (*LogHold) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{103}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *LogHold) GetMember() string {
@@ -9539,7 +10305,7 @@ type AlarmDetail struct {
 
 func (x *AlarmDetail) Reset() {
 	*x = AlarmDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9551,7 +10317,7 @@ func (x *AlarmDetail) String() string {
 func (*AlarmDetail) ProtoMessage() {}
 
 func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[104]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9564,7 +10330,7 @@ func (x *AlarmDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AlarmDetail.ProtoReflect.Descriptor instead.
 func (*AlarmDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{104}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *AlarmDetail) GetAlarm() string {
@@ -9600,7 +10366,7 @@ type HeldBack struct {
 
 func (x *HeldBack) Reset() {
 	*x = HeldBack{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9612,7 +10378,7 @@ func (x *HeldBack) String() string {
 func (*HeldBack) ProtoMessage() {}
 
 func (x *HeldBack) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[105]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9625,7 +10391,7 @@ func (x *HeldBack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldBack.ProtoReflect.Descriptor instead.
 func (*HeldBack) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{105}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *HeldBack) GetEntry() string {
@@ -9655,7 +10421,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9667,7 +10433,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[106]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9680,7 +10446,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{106}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Limit) GetName() string {
@@ -9716,7 +10482,7 @@ type Tier struct {
 
 func (x *Tier) Reset() {
 	*x = Tier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9728,7 +10494,7 @@ func (x *Tier) String() string {
 func (*Tier) ProtoMessage() {}
 
 func (x *Tier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[107]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9741,7 +10507,7 @@ func (x *Tier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tier.ProtoReflect.Descriptor instead.
 func (*Tier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{107}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Tier) GetWidth() string {
@@ -9786,7 +10552,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9798,7 +10564,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[108]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9811,7 +10577,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{108}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Member) GetId() string {
@@ -9906,7 +10672,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9918,7 +10684,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[109]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9931,7 +10697,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{109}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *JoinRequest) GetId() string {
@@ -10003,7 +10769,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10015,7 +10781,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[110]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10028,7 +10794,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{110}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *JoinResponse) GetClusterId() string {
@@ -10068,7 +10834,7 @@ type RemoveRequest struct {
 
 func (x *RemoveRequest) Reset() {
 	*x = RemoveRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10080,7 +10846,7 @@ func (x *RemoveRequest) String() string {
 func (*RemoveRequest) ProtoMessage() {}
 
 func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[111]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10093,7 +10859,7 @@ func (x *RemoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{111}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *RemoveRequest) GetId() string {
@@ -10111,7 +10877,7 @@ type RemoveResponse struct {
 
 func (x *RemoveResponse) Reset() {
 	*x = RemoveResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10123,7 +10889,7 @@ func (x *RemoveResponse) String() string {
 func (*RemoveResponse) ProtoMessage() {}
 
 func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[112]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10136,7 +10902,7 @@ func (x *RemoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveResponse.ProtoReflect.Descriptor instead.
 func (*RemoveResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{112}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
 }
 
 type TransferRequest struct {
@@ -10149,7 +10915,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10161,7 +10927,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[113]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10174,7 +10940,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{113}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *TransferRequest) GetId() string {
@@ -10193,7 +10959,7 @@ type TransferResponse struct {
 
 func (x *TransferResponse) Reset() {
 	*x = TransferResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10205,7 +10971,7 @@ func (x *TransferResponse) String() string {
 func (*TransferResponse) ProtoMessage() {}
 
 func (x *TransferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[114]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10218,7 +10984,7 @@ func (x *TransferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferResponse.ProtoReflect.Descriptor instead.
 func (*TransferResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{114}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *TransferResponse) GetLeaderId() string {
@@ -10236,7 +11002,7 @@ type TokensRequest struct {
 
 func (x *TokensRequest) Reset() {
 	*x = TokensRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10248,7 +11014,7 @@ func (x *TokensRequest) String() string {
 func (*TokensRequest) ProtoMessage() {}
 
 func (x *TokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[115]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10261,7 +11027,7 @@ func (x *TokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensRequest.ProtoReflect.Descriptor instead.
 func (*TokensRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{115}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
 }
 
 type TokensResponse struct {
@@ -10274,7 +11040,7 @@ type TokensResponse struct {
 
 func (x *TokensResponse) Reset() {
 	*x = TokensResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10286,7 +11052,7 @@ func (x *TokensResponse) String() string {
 func (*TokensResponse) ProtoMessage() {}
 
 func (x *TokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[116]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10299,7 +11065,7 @@ func (x *TokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TokensResponse.ProtoReflect.Descriptor instead.
 func (*TokensResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{116}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *TokensResponse) GetTokens() []*Token {
@@ -10332,7 +11098,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10344,7 +11110,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[117]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10357,7 +11123,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{117}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Token) GetName() string {
@@ -10425,7 +11191,7 @@ type SetTokenRequest struct {
 
 func (x *SetTokenRequest) Reset() {
 	*x = SetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10437,7 +11203,7 @@ func (x *SetTokenRequest) String() string {
 func (*SetTokenRequest) ProtoMessage() {}
 
 func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[118]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10450,7 +11216,7 @@ func (x *SetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetTokenRequest.ProtoReflect.Descriptor instead.
 func (*SetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{118}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *SetTokenRequest) GetToken() *Token {
@@ -10492,7 +11258,7 @@ type RevokeTokenRequest struct {
 
 func (x *RevokeTokenRequest) Reset() {
 	*x = RevokeTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10504,7 +11270,7 @@ func (x *RevokeTokenRequest) String() string {
 func (*RevokeTokenRequest) ProtoMessage() {}
 
 func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[119]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10517,7 +11283,7 @@ func (x *RevokeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenRequest.ProtoReflect.Descriptor instead.
 func (*RevokeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{119}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *RevokeTokenRequest) GetName() string {
@@ -10542,7 +11308,7 @@ type RevokeTokenResponse struct {
 
 func (x *RevokeTokenResponse) Reset() {
 	*x = RevokeTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10554,7 +11320,7 @@ func (x *RevokeTokenResponse) String() string {
 func (*RevokeTokenResponse) ProtoMessage() {}
 
 func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[120]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10567,7 +11333,7 @@ func (x *RevokeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeTokenResponse.ProtoReflect.Descriptor instead.
 func (*RevokeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{120}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
 }
 
 type PeerExportRequest struct {
@@ -10587,7 +11353,7 @@ type PeerExportRequest struct {
 
 func (x *PeerExportRequest) Reset() {
 	*x = PeerExportRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10599,7 +11365,7 @@ func (x *PeerExportRequest) String() string {
 func (*PeerExportRequest) ProtoMessage() {}
 
 func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[121]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10612,7 +11378,7 @@ func (x *PeerExportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportRequest.ProtoReflect.Descriptor instead.
 func (*PeerExportRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{121}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *PeerExportRequest) GetBody() []byte {
@@ -10663,7 +11429,7 @@ type PeerExportResponse struct {
 
 func (x *PeerExportResponse) Reset() {
 	*x = PeerExportResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10675,7 +11441,7 @@ func (x *PeerExportResponse) String() string {
 func (*PeerExportResponse) ProtoMessage() {}
 
 func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[122]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10688,7 +11454,7 @@ func (x *PeerExportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerExportResponse.ProtoReflect.Descriptor instead.
 func (*PeerExportResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{122}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *PeerExportResponse) GetBody() []byte {
@@ -10719,7 +11485,7 @@ type PeerRefusal struct {
 
 func (x *PeerRefusal) Reset() {
 	*x = PeerRefusal{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10731,7 +11497,7 @@ func (x *PeerRefusal) String() string {
 func (*PeerRefusal) ProtoMessage() {}
 
 func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[123]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10744,7 +11510,7 @@ func (x *PeerRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerRefusal.ProtoReflect.Descriptor instead.
 func (*PeerRefusal) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{123}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *PeerRefusal) GetReason() string {
@@ -10785,7 +11551,7 @@ type PeerResetTokenRequest struct {
 
 func (x *PeerResetTokenRequest) Reset() {
 	*x = PeerResetTokenRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10797,7 +11563,7 @@ func (x *PeerResetTokenRequest) String() string {
 func (*PeerResetTokenRequest) ProtoMessage() {}
 
 func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[124]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10810,7 +11576,7 @@ func (x *PeerResetTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenRequest.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{124}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *PeerResetTokenRequest) GetName() string {
@@ -10835,7 +11601,7 @@ type PeerResetTokenResponse struct {
 
 func (x *PeerResetTokenResponse) Reset() {
 	*x = PeerResetTokenResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10847,7 +11613,7 @@ func (x *PeerResetTokenResponse) String() string {
 func (*PeerResetTokenResponse) ProtoMessage() {}
 
 func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[125]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10860,7 +11626,7 @@ func (x *PeerResetTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerResetTokenResponse.ProtoReflect.Descriptor instead.
 func (*PeerResetTokenResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{125}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
 }
 
 type RetentionRequest struct {
@@ -10874,7 +11640,7 @@ type RetentionRequest struct {
 
 func (x *RetentionRequest) Reset() {
 	*x = RetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10886,7 +11652,7 @@ func (x *RetentionRequest) String() string {
 func (*RetentionRequest) ProtoMessage() {}
 
 func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[126]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10899,7 +11665,7 @@ func (x *RetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{126}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *RetentionRequest) GetRetention() string {
@@ -10919,7 +11685,7 @@ type SetRetentionRequest struct {
 
 func (x *SetRetentionRequest) Reset() {
 	*x = SetRetentionRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10931,7 +11697,7 @@ func (x *SetRetentionRequest) String() string {
 func (*SetRetentionRequest) ProtoMessage() {}
 
 func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[127]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10944,7 +11710,7 @@ func (x *SetRetentionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{127}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *SetRetentionRequest) GetRetention() string {
@@ -10964,7 +11730,7 @@ type RetentionResponse struct {
 
 func (x *RetentionResponse) Reset() {
 	*x = RetentionResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10976,7 +11742,7 @@ func (x *RetentionResponse) String() string {
 func (*RetentionResponse) ProtoMessage() {}
 
 func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[128]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10989,7 +11755,7 @@ func (x *RetentionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionResponse.ProtoReflect.Descriptor instead.
 func (*RetentionResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{128}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *RetentionResponse) GetTiers() []*KeptTier {
@@ -11013,7 +11779,7 @@ type RetentionRule struct {
 
 func (x *RetentionRule) Reset() {
 	*x = RetentionRule{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11025,7 +11791,7 @@ func (x *RetentionRule) String() string {
 func (*RetentionRule) ProtoMessage() {}
 
 func (x *RetentionRule) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[129]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11038,7 +11804,7 @@ func (x *RetentionRule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRule.ProtoReflect.Descriptor instead.
 func (*RetentionRule) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{129}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *RetentionRule) GetPattern() string {
@@ -11065,7 +11831,7 @@ type RetentionRulesRequest struct {
 
 func (x *RetentionRulesRequest) Reset() {
 	*x = RetentionRulesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11077,7 +11843,7 @@ func (x *RetentionRulesRequest) String() string {
 func (*RetentionRulesRequest) ProtoMessage() {}
 
 func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[130]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11090,7 +11856,7 @@ func (x *RetentionRulesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesRequest.ProtoReflect.Descriptor instead.
 func (*RetentionRulesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{130}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *RetentionRulesRequest) GetPreview() *RetentionRule {
@@ -11109,7 +11875,7 @@ type SetRetentionRuleRequest struct {
 
 func (x *SetRetentionRuleRequest) Reset() {
 	*x = SetRetentionRuleRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11121,7 +11887,7 @@ func (x *SetRetentionRuleRequest) String() string {
 func (*SetRetentionRuleRequest) ProtoMessage() {}
 
 func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[131]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11134,7 +11900,7 @@ func (x *SetRetentionRuleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetRetentionRuleRequest.ProtoReflect.Descriptor instead.
 func (*SetRetentionRuleRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{131}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *SetRetentionRuleRequest) GetRule() *RetentionRule {
@@ -11158,7 +11924,7 @@ type RetentionRulesResponse struct {
 
 func (x *RetentionRulesResponse) Reset() {
 	*x = RetentionRulesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11170,7 +11936,7 @@ func (x *RetentionRulesResponse) String() string {
 func (*RetentionRulesResponse) ProtoMessage() {}
 
 func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[132]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11183,7 +11949,7 @@ func (x *RetentionRulesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetentionRulesResponse.ProtoReflect.Descriptor instead.
 func (*RetentionRulesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{132}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *RetentionRulesResponse) GetRules() []*RetentionRule {
@@ -11224,7 +11990,7 @@ type NameRetention struct {
 
 func (x *NameRetention) Reset() {
 	*x = NameRetention{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11236,7 +12002,7 @@ func (x *NameRetention) String() string {
 func (*NameRetention) ProtoMessage() {}
 
 func (x *NameRetention) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[133]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11249,7 +12015,7 @@ func (x *NameRetention) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameRetention.ProtoReflect.Descriptor instead.
 func (*NameRetention) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{133}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *NameRetention) GetName() string {
@@ -11308,7 +12074,7 @@ type KeptTier struct {
 
 func (x *KeptTier) Reset() {
 	*x = KeptTier{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11320,7 +12086,7 @@ func (x *KeptTier) String() string {
 func (*KeptTier) ProtoMessage() {}
 
 func (x *KeptTier) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[134]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11333,7 +12099,7 @@ func (x *KeptTier) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeptTier.ProtoReflect.Descriptor instead.
 func (*KeptTier) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{134}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *KeptTier) GetWidth() string {
@@ -11407,7 +12173,7 @@ type ClockRequest struct {
 
 func (x *ClockRequest) Reset() {
 	*x = ClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11419,7 +12185,7 @@ func (x *ClockRequest) String() string {
 func (*ClockRequest) ProtoMessage() {}
 
 func (x *ClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[135]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11432,7 +12198,7 @@ func (x *ClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockRequest.ProtoReflect.Descriptor instead.
 func (*ClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{135}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
 }
 
 type ClockResponse struct {
@@ -11454,7 +12220,7 @@ type ClockResponse struct {
 
 func (x *ClockResponse) Reset() {
 	*x = ClockResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11466,7 +12232,7 @@ func (x *ClockResponse) String() string {
 func (*ClockResponse) ProtoMessage() {}
 
 func (x *ClockResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[136]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11479,7 +12245,7 @@ func (x *ClockResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockResponse.ProtoReflect.Descriptor instead.
 func (*ClockResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{136}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ClockResponse) GetClock() *timestamppb.Timestamp {
@@ -11525,7 +12291,7 @@ type AcceptClockRequest struct {
 
 func (x *AcceptClockRequest) Reset() {
 	*x = AcceptClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11537,7 +12303,7 @@ func (x *AcceptClockRequest) String() string {
 func (*AcceptClockRequest) ProtoMessage() {}
 
 func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[137]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11550,7 +12316,7 @@ func (x *AcceptClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptClockRequest.ProtoReflect.Descriptor instead.
 func (*AcceptClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{137}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
 }
 
 type SetClockRequest struct {
@@ -11563,7 +12329,7 @@ type SetClockRequest struct {
 
 func (x *SetClockRequest) Reset() {
 	*x = SetClockRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11575,7 +12341,7 @@ func (x *SetClockRequest) String() string {
 func (*SetClockRequest) ProtoMessage() {}
 
 func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[138]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11588,7 +12354,7 @@ func (x *SetClockRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClockRequest.ProtoReflect.Descriptor instead.
 func (*SetClockRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{138}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *SetClockRequest) GetTime() string {
@@ -11606,7 +12372,7 @@ type VerifyRequest struct {
 
 func (x *VerifyRequest) Reset() {
 	*x = VerifyRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11618,7 +12384,7 @@ func (x *VerifyRequest) String() string {
 func (*VerifyRequest) ProtoMessage() {}
 
 func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[139]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11631,7 +12397,7 @@ func (x *VerifyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyRequest.ProtoReflect.Descriptor instead.
 func (*VerifyRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{139}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
 }
 
 type VerifyResponse struct {
@@ -11646,7 +12412,7 @@ type VerifyResponse struct {
 
 func (x *VerifyResponse) Reset() {
 	*x = VerifyResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11658,7 +12424,7 @@ func (x *VerifyResponse) String() string {
 func (*VerifyResponse) ProtoMessage() {}
 
 func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[140]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11671,7 +12437,7 @@ func (x *VerifyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerifyResponse.ProtoReflect.Descriptor instead.
 func (*VerifyResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{140}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *VerifyResponse) GetId() string {
@@ -11697,7 +12463,7 @@ type VerificationRequest struct {
 
 func (x *VerificationRequest) Reset() {
 	*x = VerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11709,7 +12475,7 @@ func (x *VerificationRequest) String() string {
 func (*VerificationRequest) ProtoMessage() {}
 
 func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[141]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11722,7 +12488,7 @@ func (x *VerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationRequest.ProtoReflect.Descriptor instead.
 func (*VerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{141}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *VerificationRequest) GetId() string {
@@ -11747,7 +12513,7 @@ type VerificationResponse struct {
 
 func (x *VerificationResponse) Reset() {
 	*x = VerificationResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11759,7 +12525,7 @@ func (x *VerificationResponse) String() string {
 func (*VerificationResponse) ProtoMessage() {}
 
 func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[142]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11772,7 +12538,7 @@ func (x *VerificationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VerificationResponse.ProtoReflect.Descriptor instead.
 func (*VerificationResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{142}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *VerificationResponse) GetId() string {
@@ -11835,7 +12601,7 @@ type MemberVerification struct {
 
 func (x *MemberVerification) Reset() {
 	*x = MemberVerification{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11847,7 +12613,7 @@ func (x *MemberVerification) String() string {
 func (*MemberVerification) ProtoMessage() {}
 
 func (x *MemberVerification) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[143]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11860,7 +12626,7 @@ func (x *MemberVerification) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberVerification.ProtoReflect.Descriptor instead.
 func (*MemberVerification) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{143}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *MemberVerification) GetId() string {
@@ -11973,7 +12739,7 @@ type DamagedRecord struct {
 
 func (x *DamagedRecord) Reset() {
 	*x = DamagedRecord{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11985,7 +12751,7 @@ func (x *DamagedRecord) String() string {
 func (*DamagedRecord) ProtoMessage() {}
 
 func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[144]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11998,7 +12764,7 @@ func (x *DamagedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRecord.ProtoReflect.Descriptor instead.
 func (*DamagedRecord) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{144}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *DamagedRecord) GetTable() string {
@@ -12033,7 +12799,7 @@ type CompactRequest struct {
 
 func (x *CompactRequest) Reset() {
 	*x = CompactRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12045,7 +12811,7 @@ func (x *CompactRequest) String() string {
 func (*CompactRequest) ProtoMessage() {}
 
 func (x *CompactRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[145]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12058,7 +12824,7 @@ func (x *CompactRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactRequest.ProtoReflect.Descriptor instead.
 func (*CompactRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{145}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *CompactRequest) GetRun() uint64 {
@@ -12104,7 +12870,7 @@ type CompactResponse struct {
 
 func (x *CompactResponse) Reset() {
 	*x = CompactResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12116,7 +12882,7 @@ func (x *CompactResponse) String() string {
 func (*CompactResponse) ProtoMessage() {}
 
 func (x *CompactResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[146]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12129,7 +12895,7 @@ func (x *CompactResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompactResponse.ProtoReflect.Descriptor instead.
 func (*CompactResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{146}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *CompactResponse) GetId() string {
@@ -12249,7 +13015,7 @@ type Erasure struct {
 
 func (x *Erasure) Reset() {
 	*x = Erasure{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12261,7 +13027,7 @@ func (x *Erasure) String() string {
 func (*Erasure) ProtoMessage() {}
 
 func (x *Erasure) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[147]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12274,7 +13040,7 @@ func (x *Erasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Erasure.ProtoReflect.Descriptor instead.
 func (*Erasure) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{147}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *Erasure) GetLabelSets() uint64 {
@@ -12330,7 +13096,7 @@ type EraseNamesRequest struct {
 
 func (x *EraseNamesRequest) Reset() {
 	*x = EraseNamesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12342,7 +13108,7 @@ func (x *EraseNamesRequest) String() string {
 func (*EraseNamesRequest) ProtoMessage() {}
 
 func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[148]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12355,7 +13121,7 @@ func (x *EraseNamesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesRequest.ProtoReflect.Descriptor instead.
 func (*EraseNamesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{148}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *EraseNamesRequest) GetClusterId() string {
@@ -12384,7 +13150,7 @@ type EraseNamesResponse struct {
 
 func (x *EraseNamesResponse) Reset() {
 	*x = EraseNamesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12396,7 +13162,7 @@ func (x *EraseNamesResponse) String() string {
 func (*EraseNamesResponse) ProtoMessage() {}
 
 func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[149]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12409,7 +13175,7 @@ func (x *EraseNamesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseNamesResponse.ProtoReflect.Descriptor instead.
 func (*EraseNamesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{149}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *EraseNamesResponse) GetErasure() *Erasure {
@@ -12436,7 +13202,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12448,7 +13214,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[150]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12461,7 +13227,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{150}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *BackupRequest) GetRead() string {
@@ -12484,7 +13250,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12496,7 +13262,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[151]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12509,7 +13275,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{151}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *BackupResponse) GetHead() *BackupHead {
@@ -12550,7 +13316,7 @@ type BackupHead struct {
 
 func (x *BackupHead) Reset() {
 	*x = BackupHead{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12562,7 +13328,7 @@ func (x *BackupHead) String() string {
 func (*BackupHead) ProtoMessage() {}
 
 func (x *BackupHead) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[152]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12575,7 +13341,7 @@ func (x *BackupHead) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupHead.ProtoReflect.Descriptor instead.
 func (*BackupHead) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{152}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *BackupHead) GetId() string {
@@ -12623,7 +13389,7 @@ type BackupEnd struct {
 
 func (x *BackupEnd) Reset() {
 	*x = BackupEnd{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12635,7 +13401,7 @@ func (x *BackupEnd) String() string {
 func (*BackupEnd) ProtoMessage() {}
 
 func (x *BackupEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[153]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12648,7 +13414,7 @@ func (x *BackupEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupEnd.ProtoReflect.Descriptor instead.
 func (*BackupEnd) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{153}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *BackupEnd) GetSha256() []byte {
@@ -12674,7 +13440,7 @@ type UsageRequest struct {
 
 func (x *UsageRequest) Reset() {
 	*x = UsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12686,7 +13452,7 @@ func (x *UsageRequest) String() string {
 func (*UsageRequest) ProtoMessage() {}
 
 func (x *UsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[154]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12699,7 +13465,7 @@ func (x *UsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageRequest.ProtoReflect.Descriptor instead.
 func (*UsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{154}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *UsageRequest) GetPattern() string {
@@ -12743,7 +13509,7 @@ type UsageResponse struct {
 
 func (x *UsageResponse) Reset() {
 	*x = UsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12755,7 +13521,7 @@ func (x *UsageResponse) String() string {
 func (*UsageResponse) ProtoMessage() {}
 
 func (x *UsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[155]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12768,7 +13534,7 @@ func (x *UsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageResponse.ProtoReflect.Descriptor instead.
 func (*UsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{155}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *UsageResponse) GetId() string {
@@ -12833,7 +13599,7 @@ type LimitUsage struct {
 
 func (x *LimitUsage) Reset() {
 	*x = LimitUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12845,7 +13611,7 @@ func (x *LimitUsage) String() string {
 func (*LimitUsage) ProtoMessage() {}
 
 func (x *LimitUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[156]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12858,7 +13624,7 @@ func (x *LimitUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitUsage.ProtoReflect.Descriptor instead.
 func (*LimitUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{156}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *LimitUsage) GetName() string {
@@ -12935,7 +13701,7 @@ type NameUsage struct {
 
 func (x *NameUsage) Reset() {
 	*x = NameUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12947,7 +13713,7 @@ func (x *NameUsage) String() string {
 func (*NameUsage) ProtoMessage() {}
 
 func (x *NameUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[157]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12960,7 +13726,7 @@ func (x *NameUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NameUsage.ProtoReflect.Descriptor instead.
 func (*NameUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{157}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *NameUsage) GetName() string {
@@ -13059,7 +13825,7 @@ type MemberUsage struct {
 
 func (x *MemberUsage) Reset() {
 	*x = MemberUsage{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13071,7 +13837,7 @@ func (x *MemberUsage) String() string {
 func (*MemberUsage) ProtoMessage() {}
 
 func (x *MemberUsage) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[158]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13084,7 +13850,7 @@ func (x *MemberUsage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberUsage.ProtoReflect.Descriptor instead.
 func (*MemberUsage) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{158}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *MemberUsage) GetFileBytes() int64 {
@@ -13172,7 +13938,7 @@ type StoredFile struct {
 
 func (x *StoredFile) Reset() {
 	*x = StoredFile{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13184,7 +13950,7 @@ func (x *StoredFile) String() string {
 func (*StoredFile) ProtoMessage() {}
 
 func (x *StoredFile) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[159]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13197,7 +13963,7 @@ func (x *StoredFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredFile.ProtoReflect.Descriptor instead.
 func (*StoredFile) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{159}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *StoredFile) GetClusterId() string {
@@ -13303,7 +14069,7 @@ type StoredSketch struct {
 
 func (x *StoredSketch) Reset() {
 	*x = StoredSketch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13315,7 +14081,7 @@ func (x *StoredSketch) String() string {
 func (*StoredSketch) ProtoMessage() {}
 
 func (x *StoredSketch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[160]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13328,7 +14094,7 @@ func (x *StoredSketch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredSketch.ProtoReflect.Descriptor instead.
 func (*StoredSketch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{160}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *StoredSketch) GetNode() string {
@@ -13451,7 +14217,7 @@ type StoredBin struct {
 
 func (x *StoredBin) Reset() {
 	*x = StoredBin{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13463,7 +14229,7 @@ func (x *StoredBin) String() string {
 func (*StoredBin) ProtoMessage() {}
 
 func (x *StoredBin) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[161]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13476,7 +14242,7 @@ func (x *StoredBin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoredBin.ProtoReflect.Descriptor instead.
 func (*StoredBin) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{161}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *StoredBin) GetLower() *structpb.Value {
@@ -13524,7 +14290,7 @@ type PeerVerificationRequest struct {
 
 func (x *PeerVerificationRequest) Reset() {
 	*x = PeerVerificationRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13536,7 +14302,7 @@ func (x *PeerVerificationRequest) String() string {
 func (*PeerVerificationRequest) ProtoMessage() {}
 
 func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[162]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13549,7 +14315,7 @@ func (x *PeerVerificationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerVerificationRequest.ProtoReflect.Descriptor instead.
 func (*PeerVerificationRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{162}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *PeerVerificationRequest) GetClusterId() string {
@@ -13595,7 +14361,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13607,7 +14373,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[163]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13620,7 +14386,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{163}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *HelloRequest) GetClusterId() string {
@@ -13752,7 +14518,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13764,7 +14530,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[164]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13777,7 +14543,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{164}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *HelloResponse) GetId() string {
@@ -13908,7 +14674,7 @@ type LaterEpoch struct {
 
 func (x *LaterEpoch) Reset() {
 	*x = LaterEpoch{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13920,7 +14686,7 @@ func (x *LaterEpoch) String() string {
 func (*LaterEpoch) ProtoMessage() {}
 
 func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[165]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13933,7 +14699,7 @@ func (x *LaterEpoch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LaterEpoch.ProtoReflect.Descriptor instead.
 func (*LaterEpoch) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{165}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *LaterEpoch) GetHistory() string {
@@ -13998,7 +14764,7 @@ type EntryMark struct {
 
 func (x *EntryMark) Reset() {
 	*x = EntryMark{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14010,7 +14776,7 @@ func (x *EntryMark) String() string {
 func (*EntryMark) ProtoMessage() {}
 
 func (x *EntryMark) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[166]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14023,7 +14789,7 @@ func (x *EntryMark) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryMark.ProtoReflect.Descriptor instead.
 func (*EntryMark) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{166}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *EntryMark) GetIndex() uint64 {
@@ -14062,7 +14828,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14074,7 +14840,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[167]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14087,7 +14853,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{167}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *HeartbeatRequest) GetClusterId() string {
@@ -14152,7 +14918,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14164,7 +14930,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[168]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14177,7 +14943,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{168}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *HeartbeatResponse) GetId() string {
@@ -14301,7 +15067,7 @@ type ReadIndexRequest struct {
 
 func (x *ReadIndexRequest) Reset() {
 	*x = ReadIndexRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14313,7 +15079,7 @@ func (x *ReadIndexRequest) String() string {
 func (*ReadIndexRequest) ProtoMessage() {}
 
 func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[169]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14326,7 +15092,7 @@ func (x *ReadIndexRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexRequest.ProtoReflect.Descriptor instead.
 func (*ReadIndexRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{169}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *ReadIndexRequest) GetClusterId() string {
@@ -14350,7 +15116,7 @@ type ReadIndexResponse struct {
 
 func (x *ReadIndexResponse) Reset() {
 	*x = ReadIndexResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14362,7 +15128,7 @@ func (x *ReadIndexResponse) String() string {
 func (*ReadIndexResponse) ProtoMessage() {}
 
 func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[170]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14375,7 +15141,7 @@ func (x *ReadIndexResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadIndexResponse.ProtoReflect.Descriptor instead.
 func (*ReadIndexResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{170}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ReadIndexResponse) GetIndex() uint64 {
@@ -14438,7 +15204,7 @@ type ErrorDetail struct {
 
 func (x *ErrorDetail) Reset() {
 	*x = ErrorDetail{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14450,7 +15216,7 @@ func (x *ErrorDetail) String() string {
 func (*ErrorDetail) ProtoMessage() {}
 
 func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[171]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14463,7 +15229,7 @@ func (x *ErrorDetail) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ErrorDetail.ProtoReflect.Descriptor instead.
 func (*ErrorDetail) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{171}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *ErrorDetail) GetReason() string {
@@ -14552,7 +15318,7 @@ type Hint struct {
 
 func (x *Hint) Reset() {
 	*x = Hint{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14564,7 +15330,7 @@ func (x *Hint) String() string {
 func (*Hint) ProtoMessage() {}
 
 func (x *Hint) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[172]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14577,7 +15343,7 @@ func (x *Hint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Hint.ProtoReflect.Descriptor instead.
 func (*Hint) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{172}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *Hint) GetGiven() string {
@@ -14697,7 +15463,7 @@ type HintCondition struct {
 
 func (x *HintCondition) Reset() {
 	*x = HintCondition{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14709,7 +15475,7 @@ func (x *HintCondition) String() string {
 func (*HintCondition) ProtoMessage() {}
 
 func (x *HintCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[173]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14722,7 +15488,7 @@ func (x *HintCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HintCondition.ProtoReflect.Descriptor instead.
 func (*HintCondition) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{173}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *HintCondition) GetLabel() string {
@@ -14763,7 +15529,7 @@ type SendersRequest struct {
 
 func (x *SendersRequest) Reset() {
 	*x = SendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14775,7 +15541,7 @@ func (x *SendersRequest) String() string {
 func (*SendersRequest) ProtoMessage() {}
 
 func (x *SendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[174]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14788,7 +15554,7 @@ func (x *SendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersRequest.ProtoReflect.Descriptor instead.
 func (*SendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{174}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *SendersRequest) GetName() string {
@@ -14829,7 +15595,7 @@ type SendersResponse struct {
 
 func (x *SendersResponse) Reset() {
 	*x = SendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14841,7 +15607,7 @@ func (x *SendersResponse) String() string {
 func (*SendersResponse) ProtoMessage() {}
 
 func (x *SendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[175]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14854,7 +15620,7 @@ func (x *SendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersResponse.ProtoReflect.Descriptor instead.
 func (*SendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{175}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *SendersResponse) GetOutcomes() []*SenderOutcome {
@@ -14926,7 +15692,7 @@ type SenderOutcome struct {
 
 func (x *SenderOutcome) Reset() {
 	*x = SenderOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14938,7 +15704,7 @@ func (x *SenderOutcome) String() string {
 func (*SenderOutcome) ProtoMessage() {}
 
 func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[176]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14951,7 +15717,7 @@ func (x *SenderOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SenderOutcome.ProtoReflect.Descriptor instead.
 func (*SenderOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{176}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *SenderOutcome) GetName() string {
@@ -15083,7 +15849,7 @@ type NodeOutcome struct {
 
 func (x *NodeOutcome) Reset() {
 	*x = NodeOutcome{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15095,7 +15861,7 @@ func (x *NodeOutcome) String() string {
 func (*NodeOutcome) ProtoMessage() {}
 
 func (x *NodeOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[177]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15108,7 +15874,7 @@ func (x *NodeOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeOutcome.ProtoReflect.Descriptor instead.
 func (*NodeOutcome) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{177}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *NodeOutcome) GetNode() string {
@@ -15174,7 +15940,7 @@ type SendersMember struct {
 
 func (x *SendersMember) Reset() {
 	*x = SendersMember{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15186,7 +15952,7 @@ func (x *SendersMember) String() string {
 func (*SendersMember) ProtoMessage() {}
 
 func (x *SendersMember) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[178]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15199,7 +15965,7 @@ func (x *SendersMember) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendersMember.ProtoReflect.Descriptor instead.
 func (*SendersMember) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{178}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *SendersMember) GetId() string {
@@ -15232,7 +15998,7 @@ type PeerStreamUsageRequest struct {
 
 func (x *PeerStreamUsageRequest) Reset() {
 	*x = PeerStreamUsageRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15244,7 +16010,7 @@ func (x *PeerStreamUsageRequest) String() string {
 func (*PeerStreamUsageRequest) ProtoMessage() {}
 
 func (x *PeerStreamUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[179]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15257,7 +16023,7 @@ func (x *PeerStreamUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerStreamUsageRequest.ProtoReflect.Descriptor instead.
 func (*PeerStreamUsageRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{179}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *PeerStreamUsageRequest) GetClusterId() string {
@@ -15278,7 +16044,7 @@ type PeerStreamUsageResponse struct {
 
 func (x *PeerStreamUsageResponse) Reset() {
 	*x = PeerStreamUsageResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15290,7 +16056,7 @@ func (x *PeerStreamUsageResponse) String() string {
 func (*PeerStreamUsageResponse) ProtoMessage() {}
 
 func (x *PeerStreamUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[180]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15303,7 +16069,7 @@ func (x *PeerStreamUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerStreamUsageResponse.ProtoReflect.Descriptor instead.
 func (*PeerStreamUsageResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{180}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *PeerStreamUsageResponse) GetStreamsByName() map[string]uint64 {
@@ -15335,7 +16101,7 @@ type PeerSendersRequest struct {
 
 func (x *PeerSendersRequest) Reset() {
 	*x = PeerSendersRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15347,7 +16113,7 @@ func (x *PeerSendersRequest) String() string {
 func (*PeerSendersRequest) ProtoMessage() {}
 
 func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[181]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15360,7 +16126,7 @@ func (x *PeerSendersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersRequest.ProtoReflect.Descriptor instead.
 func (*PeerSendersRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{181}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *PeerSendersRequest) GetClusterId() string {
@@ -15401,7 +16167,7 @@ type PeerSendersResponse struct {
 
 func (x *PeerSendersResponse) Reset() {
 	*x = PeerSendersResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15413,7 +16179,7 @@ func (x *PeerSendersResponse) String() string {
 func (*PeerSendersResponse) ProtoMessage() {}
 
 func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[182]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15426,7 +16192,7 @@ func (x *PeerSendersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSendersResponse.ProtoReflect.Descriptor instead.
 func (*PeerSendersResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{182}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *PeerSendersResponse) GetOutcomes() []*SenderOutcome {
@@ -15476,7 +16242,7 @@ type ChangesRequest struct {
 
 func (x *ChangesRequest) Reset() {
 	*x = ChangesRequest{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15488,7 +16254,7 @@ func (x *ChangesRequest) String() string {
 func (*ChangesRequest) ProtoMessage() {}
 
 func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[183]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15501,7 +16267,7 @@ func (x *ChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesRequest.ProtoReflect.Descriptor instead.
 func (*ChangesRequest) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{183}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *ChangesRequest) GetNames() []string {
@@ -15631,7 +16397,7 @@ type ChangesResponse struct {
 
 func (x *ChangesResponse) Reset() {
 	*x = ChangesResponse{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15643,7 +16409,7 @@ func (x *ChangesResponse) String() string {
 func (*ChangesResponse) ProtoMessage() {}
 
 func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[184]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15656,7 +16422,7 @@ func (x *ChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangesResponse.ProtoReflect.Descriptor instead.
 func (*ChangesResponse) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{184}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *ChangesResponse) GetChanges() []*MetricChange {
@@ -15793,7 +16559,7 @@ type Disruption struct {
 
 func (x *Disruption) Reset() {
 	*x = Disruption{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15805,7 +16571,7 @@ func (x *Disruption) String() string {
 func (*Disruption) ProtoMessage() {}
 
 func (x *Disruption) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[185]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15818,7 +16584,7 @@ func (x *Disruption) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Disruption.ProtoReflect.Descriptor instead.
 func (*Disruption) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{185}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *Disruption) GetName() string {
@@ -15912,7 +16678,7 @@ type Requests struct {
 
 func (x *Requests) Reset() {
 	*x = Requests{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15924,7 +16690,7 @@ func (x *Requests) String() string {
 func (*Requests) ProtoMessage() {}
 
 func (x *Requests) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[186]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15937,7 +16703,7 @@ func (x *Requests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requests.ProtoReflect.Descriptor instead.
 func (*Requests) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{186}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *Requests) GetFrom() *timestamppb.Timestamp {
@@ -16002,7 +16768,7 @@ type MetricChange struct {
 
 func (x *MetricChange) Reset() {
 	*x = MetricChange{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16014,7 +16780,7 @@ func (x *MetricChange) String() string {
 func (*MetricChange) ProtoMessage() {}
 
 func (x *MetricChange) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[187]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16027,7 +16793,7 @@ func (x *MetricChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetricChange.ProtoReflect.Descriptor instead.
 func (*MetricChange) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{187}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *MetricChange) GetName() string {
@@ -16142,7 +16908,7 @@ type Period struct {
 
 func (x *Period) Reset() {
 	*x = Period{}
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16154,7 +16920,7 @@ func (x *Period) String() string {
 func (*Period) ProtoMessage() {}
 
 func (x *Period) ProtoReflect() protoreflect.Message {
-	mi := &file_dmt_v1_tracker_proto_msgTypes[188]
+	mi := &file_dmt_v1_tracker_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16167,7 +16933,7 @@ func (x *Period) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Period.ProtoReflect.Descriptor instead.
 func (*Period) Descriptor() ([]byte, []int) {
-	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{188}
+	return file_dmt_v1_tracker_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *Period) GetFrom() *timestamppb.Timestamp {
@@ -16209,7 +16975,7 @@ var File_dmt_v1_tracker_proto protoreflect.FileDescriptor
 
 const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\n" +
-	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x13dmt/v1/ledger.proto\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\x01\n" +
+	"\x14dmt/v1/tracker.proto\x12\x06dmt.v1\x1a\x1cgoogle/protobuf/struct.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"\x8f\x01\n" +
 	"\rIngestRequest\x12'\n" +
 	"\abatches\x18\x01 \x03(\v2\r.dmt.v1.BatchR\abatches\x12)\n" +
 	"\x05clock\x18\x02 \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\x12*\n" +
@@ -16331,7 +17097,78 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05clock\x18\f \x01(\v2\x13.dmt.v1.ClockReportR\x05clock\"G\n" +
 	"\x11AddValuesResponse\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x04R\x05count\x12\x1c\n" +
-	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xfc\x01\n" +
+	"\tduplicate\x18\x02 \x01(\bR\tduplicate\"\xf8\x01\n" +
+	"\x10ReadLoadsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
+	"\n" +
+	"record_ids\x18\x02 \x03(\x06R\trecordIds\x12\x14\n" +
+	"\x05nodes\x18\x03 \x03(\tR\x05nodes\x12\x12\n" +
+	"\x04from\x18\x04 \x01(\x12R\x04from\x12\x0e\n" +
+	"\x02to\x18\x05 \x01(\x12R\x02to\x12\x16\n" +
+	"\x06labels\x18\x06 \x03(\x06R\x06labels\x12(\n" +
+	"\rdeletes_after\x18\a \x01(\x03H\x00R\fdeletesAfter\x88\x01\x01\x12#\n" +
+	"\rignore_ledger\x18\b \x01(\bR\fignoreLedgerB\x10\n" +
+	"\x0e_deletes_after\"\xbe\x02\n" +
+	"\x11ReadLoadsResponse\x12,\n" +
+	"\arecords\x18\x01 \x03(\v2\x12.dmt.v1.LoadRecordR\arecords\x12(\n" +
+	"\x05nodes\x18\x02 \x03(\v2\x12.dmt.v1.NodeCoversR\x05nodes\x12,\n" +
+	"\adeletes\x18\x03 \x03(\v2\x12.dmt.v1.PastDeleteR\adeletes\x12\x16\n" +
+	"\x06serial\x18\x04 \x01(\x03R\x06serial\x12&\n" +
+	"\x0fname_has_values\x18\x05 \x01(\bR\rnameHasValues\x12\x19\n" +
+	"\bclock_ms\x18\x06 \x01(\x03R\aclockMs\x12)\n" +
+	"\x10missing_clusters\x18\a \x03(\tR\x0fmissingClusters\x12\x1d\n" +
+	"\n" +
+	"deleted_ms\x18\b \x01(\x03R\tdeletedMs\"\xc5\x01\n" +
+	"\x11WriteLoadsRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12,\n" +
+	"\arecords\x18\x02 \x03(\v2\x12.dmt.v1.LoadRecordR\arecords\x12(\n" +
+	"\x05nodes\x18\x03 \x03(\v2\x12.dmt.v1.NodeCoversR\x05nodes\x12%\n" +
+	"\x06common\x18\x04 \x01(\v2\r.dmt.v1.CoverR\x06common\x12\x1d\n" +
+	"\n" +
+	"node_count\x18\x05 \x01(\rR\tnodeCount\"p\n" +
+	"\x12WriteLoadsResponse\x12\x1f\n" +
+	"\vhas_changed\x18\x01 \x01(\bR\n" +
+	"hasChanged\x12\x1d\n" +
+	"\n" +
+	"node_count\x18\x02 \x01(\rR\tnodeCount\x12\x1a\n" +
+	"\bversions\x18\x03 \x03(\x06R\bversions\"g\n" +
+	"\n" +
+	"LoadRecord\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x06R\aversion\x12\x14\n" +
+	"\x05value\x18\x03 \x01(\fR\x05value\x12\x19\n" +
+	"\bis_brief\x18\x04 \x01(\bR\aisBrief\"\xaf\x01\n" +
+	"\n" +
+	"NodeCovers\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
+	"\aversion\x18\x02 \x01(\x06R\aversion\x12%\n" +
+	"\x06covers\x18\x03 \x03(\v2\r.dmt.v1.CoverR\x06covers\x12%\n" +
+	"\x06others\x18\x04 \x03(\v2\r.dmt.v1.CoverR\x06others\x12%\n" +
+	"\x06filled\x18\x05 \x03(\v2\r.dmt.v1.CoverR\x06filled\"@\n" +
+	"\n" +
+	"PastDelete\x12\x16\n" +
+	"\x06serial\x18\x01 \x01(\x03R\x06serial\x12\x1a\n" +
+	"\bdeletion\x18\x02 \x01(\fR\bdeletion\"\x83\x03\n" +
+	"\x05Cover\x12\x12\n" +
+	"\x04from\x18\x01 \x01(\x12R\x04from\x12\x0e\n" +
+	"\x02to\x18\x02 \x01(\x12R\x02to\x12\"\n" +
+	"\x05first\x18\x03 \x01(\v2\f.dmt.v1.EdgeR\x05first\x12 \n" +
+	"\x04last\x18\x04 \x01(\v2\f.dmt.v1.EdgeR\x04last\x12\x19\n" +
+	"\bis_other\x18\x05 \x01(\bR\aisOther\x12\x16\n" +
+	"\x06source\x18\x06 \x01(\x06R\x06source\x12\x12\n" +
+	"\x04file\x18\a \x01(\aR\x04file\x12\x1b\n" +
+	"\tfile_from\x18\b \x01(\x12R\bfileFrom\x12\x17\n" +
+	"\afile_to\x18\t \x01(\x12R\x06fileTo\x12\x16\n" +
+	"\x06serial\x18\n" +
+	" \x01(\x03R\x06serial\x12\x16\n" +
+	"\x06labels\x18\v \x03(\x06R\x06labels\x12\x1f\n" +
+	"\vlabel_names\x18\f \x01(\aR\n" +
+	"labelNames\x12\x1b\n" +
+	"\tis_sparse\x18\r \x01(\bR\bisSparse\x12%\n" +
+	"\x0eserials_before\x18\x0e \x01(\x03R\rserialsBefore\".\n" +
+	"\x04Edge\x12\x14\n" +
+	"\x05count\x18\x01 \x01(\rR\x05count\x12\x10\n" +
+	"\x03sum\x18\x02 \x01(\x06R\x03sum\"\xfc\x01\n" +
 	"\x11PlanImportRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\x03R\x04from\x12\x0e\n" +
@@ -17825,7 +18662,7 @@ func file_dmt_v1_tracker_proto_rawDescGZIP() []byte {
 }
 
 var file_dmt_v1_tracker_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 198)
+var file_dmt_v1_tracker_proto_msgTypes = make([]protoimpl.MessageInfo, 207)
 var file_dmt_v1_tracker_proto_goTypes = []any{
 	(BatchResult_Status)(0),         // 0: dmt.v1.BatchResult.Status
 	(*IngestRequest)(nil),           // 1: dmt.v1.IngestRequest
@@ -17850,190 +18687,195 @@ var file_dmt_v1_tracker_proto_goTypes = []any{
 	(*StreamMemory)(nil),            // 20: dmt.v1.StreamMemory
 	(*AddValuesRequest)(nil),        // 21: dmt.v1.AddValuesRequest
 	(*AddValuesResponse)(nil),       // 22: dmt.v1.AddValuesResponse
-	(*PlanImportRequest)(nil),       // 23: dmt.v1.PlanImportRequest
-	(*SourceSeries)(nil),            // 24: dmt.v1.SourceSeries
-	(*StoredRun)(nil),               // 25: dmt.v1.StoredRun
-	(*ImportSpan)(nil),              // 26: dmt.v1.ImportSpan
-	(*ImportLayout)(nil),            // 27: dmt.v1.ImportLayout
-	(*ImportSeries)(nil),            // 28: dmt.v1.ImportSeries
-	(*PlanImportResponse)(nil),      // 29: dmt.v1.PlanImportResponse
-	(*ImportRequest)(nil),           // 30: dmt.v1.ImportRequest
-	(*ImportResponse)(nil),          // 31: dmt.v1.ImportResponse
-	(*ImportOutcome)(nil),           // 32: dmt.v1.ImportOutcome
-	(*ImportLoadRequest)(nil),       // 33: dmt.v1.ImportLoadRequest
-	(*ImportLoadResponse)(nil),      // 34: dmt.v1.ImportLoadResponse
-	(*QueryRequest)(nil),            // 35: dmt.v1.QueryRequest
-	(*ResultSeries)(nil),            // 36: dmt.v1.ResultSeries
-	(*QueryResponse)(nil),           // 37: dmt.v1.QueryResponse
-	(*Calendar)(nil),                // 38: dmt.v1.Calendar
-	(*NodeMatches)(nil),             // 39: dmt.v1.NodeMatches
-	(*NodeMatch)(nil),               // 40: dmt.v1.NodeMatch
-	(*MatchNodesRequest)(nil),       // 41: dmt.v1.MatchNodesRequest
-	(*MatchNodesResponse)(nil),      // 42: dmt.v1.MatchNodesResponse
-	(*QueryStreamResponse)(nil),     // 43: dmt.v1.QueryStreamResponse
-	(*QueryStreamEnd)(nil),          // 44: dmt.v1.QueryStreamEnd
-	(*Completeness)(nil),            // 45: dmt.v1.Completeness
-	(*ReplacedNodes)(nil),           // 46: dmt.v1.ReplacedNodes
-	(*MissingNode)(nil),             // 47: dmt.v1.MissingNode
-	(*Result)(nil),                  // 48: dmt.v1.Result
-	(*Extremes)(nil),                // 49: dmt.v1.Extremes
-	(*Resolutions)(nil),             // 50: dmt.v1.Resolutions
-	(*Resolution)(nil),              // 51: dmt.v1.Resolution
-	(*Votes)(nil),                   // 52: dmt.v1.Votes
-	(*Shape)(nil),                   // 53: dmt.v1.Shape
-	(*RangeCount)(nil),              // 54: dmt.v1.RangeCount
-	(*StatEstimate)(nil),            // 55: dmt.v1.StatEstimate
-	(*Histogram)(nil),               // 56: dmt.v1.Histogram
-	(*BinCount)(nil),                // 57: dmt.v1.BinCount
-	(*QuantileEstimate)(nil),        // 58: dmt.v1.QuantileEstimate
-	(*WatchRequest)(nil),            // 59: dmt.v1.WatchRequest
-	(*WatchResponse)(nil),           // 60: dmt.v1.WatchResponse
-	(*MetricsRequest)(nil),          // 61: dmt.v1.MetricsRequest
-	(*MetricsResponse)(nil),         // 62: dmt.v1.MetricsResponse
-	(*LabelNames)(nil),              // 63: dmt.v1.LabelNames
-	(*LabelSetMatch)(nil),           // 64: dmt.v1.LabelSetMatch
-	(*LabelSetCount)(nil),           // 65: dmt.v1.LabelSetCount
-	(*MetricInfo)(nil),              // 66: dmt.v1.MetricInfo
-	(*NodesRequest)(nil),            // 67: dmt.v1.NodesRequest
-	(*NodesResponse)(nil),           // 68: dmt.v1.NodesResponse
-	(*NodeInfo)(nil),                // 69: dmt.v1.NodeInfo
-	(*SketchesRequest)(nil),         // 70: dmt.v1.SketchesRequest
-	(*SketchesResponse)(nil),        // 71: dmt.v1.SketchesResponse
-	(*BucketSketch)(nil),            // 72: dmt.v1.BucketSketch
-	(*DeleteRequest)(nil),           // 73: dmt.v1.DeleteRequest
-	(*DeleteResponse)(nil),          // 74: dmt.v1.DeleteResponse
-	(*LostResolution)(nil),          // 75: dmt.v1.LostResolution
-	(*QuarantineRequest)(nil),       // 76: dmt.v1.QuarantineRequest
-	(*QuarantineResponse)(nil),      // 77: dmt.v1.QuarantineResponse
-	(*PlanRemovalRequest)(nil),      // 78: dmt.v1.PlanRemovalRequest
-	(*PlanRemovalResponse)(nil),     // 79: dmt.v1.PlanRemovalResponse
-	(*ReleasedSeries)(nil),          // 80: dmt.v1.ReleasedSeries
-	(*QuarantinesRequest)(nil),      // 81: dmt.v1.QuarantinesRequest
-	(*QuarantinesResponse)(nil),     // 82: dmt.v1.QuarantinesResponse
-	(*QuarantineInfo)(nil),          // 83: dmt.v1.QuarantineInfo
-	(*OutliersRequest)(nil),         // 84: dmt.v1.OutliersRequest
-	(*OutliersResponse)(nil),        // 85: dmt.v1.OutliersResponse
-	(*Outlier)(nil),                 // 86: dmt.v1.Outlier
-	(*Interval)(nil),                // 87: dmt.v1.Interval
-	(*ExplainRequest)(nil),          // 88: dmt.v1.ExplainRequest
-	(*ExplainResponse)(nil),         // 89: dmt.v1.ExplainResponse
-	(*ComparedWindow)(nil),          // 90: dmt.v1.ComparedWindow
-	(*Cause)(nil),                   // 91: dmt.v1.Cause
-	(*Mover)(nil),                   // 92: dmt.v1.Mover
-	(*Replacement)(nil),             // 93: dmt.v1.Replacement
-	(*QuantileChange)(nil),          // 94: dmt.v1.QuantileChange
-	(*Comparison)(nil),              // 95: dmt.v1.Comparison
-	(*Portion)(nil),                 // 96: dmt.v1.Portion
-	(*StatusRequest)(nil),           // 97: dmt.v1.StatusRequest
-	(*StatusResponse)(nil),          // 98: dmt.v1.StatusResponse
-	(*GatewayStatus)(nil),           // 99: dmt.v1.GatewayStatus
-	(*ClusterStatus)(nil),           // 100: dmt.v1.ClusterStatus
-	(*SharedSeriesRequest)(nil),     // 101: dmt.v1.SharedSeriesRequest
-	(*SharedSeriesResponse)(nil),    // 102: dmt.v1.SharedSeriesResponse
-	(*SharedSeries)(nil),            // 103: dmt.v1.SharedSeries
-	(*LogHold)(nil),                 // 104: dmt.v1.LogHold
-	(*AlarmDetail)(nil),             // 105: dmt.v1.AlarmDetail
-	(*HeldBack)(nil),                // 106: dmt.v1.HeldBack
-	(*Limit)(nil),                   // 107: dmt.v1.Limit
-	(*Tier)(nil),                    // 108: dmt.v1.Tier
-	(*Member)(nil),                  // 109: dmt.v1.Member
-	(*JoinRequest)(nil),             // 110: dmt.v1.JoinRequest
-	(*JoinResponse)(nil),            // 111: dmt.v1.JoinResponse
-	(*RemoveRequest)(nil),           // 112: dmt.v1.RemoveRequest
-	(*RemoveResponse)(nil),          // 113: dmt.v1.RemoveResponse
-	(*TransferRequest)(nil),         // 114: dmt.v1.TransferRequest
-	(*TransferResponse)(nil),        // 115: dmt.v1.TransferResponse
-	(*TokensRequest)(nil),           // 116: dmt.v1.TokensRequest
-	(*TokensResponse)(nil),          // 117: dmt.v1.TokensResponse
-	(*Token)(nil),                   // 118: dmt.v1.Token
-	(*SetTokenRequest)(nil),         // 119: dmt.v1.SetTokenRequest
-	(*RevokeTokenRequest)(nil),      // 120: dmt.v1.RevokeTokenRequest
-	(*RevokeTokenResponse)(nil),     // 121: dmt.v1.RevokeTokenResponse
-	(*PeerExportRequest)(nil),       // 122: dmt.v1.PeerExportRequest
-	(*PeerExportResponse)(nil),      // 123: dmt.v1.PeerExportResponse
-	(*PeerRefusal)(nil),             // 124: dmt.v1.PeerRefusal
-	(*PeerResetTokenRequest)(nil),   // 125: dmt.v1.PeerResetTokenRequest
-	(*PeerResetTokenResponse)(nil),  // 126: dmt.v1.PeerResetTokenResponse
-	(*RetentionRequest)(nil),        // 127: dmt.v1.RetentionRequest
-	(*SetRetentionRequest)(nil),     // 128: dmt.v1.SetRetentionRequest
-	(*RetentionResponse)(nil),       // 129: dmt.v1.RetentionResponse
-	(*RetentionRule)(nil),           // 130: dmt.v1.RetentionRule
-	(*RetentionRulesRequest)(nil),   // 131: dmt.v1.RetentionRulesRequest
-	(*SetRetentionRuleRequest)(nil), // 132: dmt.v1.SetRetentionRuleRequest
-	(*RetentionRulesResponse)(nil),  // 133: dmt.v1.RetentionRulesResponse
-	(*NameRetention)(nil),           // 134: dmt.v1.NameRetention
-	(*KeptTier)(nil),                // 135: dmt.v1.KeptTier
-	(*ClockRequest)(nil),            // 136: dmt.v1.ClockRequest
-	(*ClockResponse)(nil),           // 137: dmt.v1.ClockResponse
-	(*AcceptClockRequest)(nil),      // 138: dmt.v1.AcceptClockRequest
-	(*SetClockRequest)(nil),         // 139: dmt.v1.SetClockRequest
-	(*VerifyRequest)(nil),           // 140: dmt.v1.VerifyRequest
-	(*VerifyResponse)(nil),          // 141: dmt.v1.VerifyResponse
-	(*VerificationRequest)(nil),     // 142: dmt.v1.VerificationRequest
-	(*VerificationResponse)(nil),    // 143: dmt.v1.VerificationResponse
-	(*MemberVerification)(nil),      // 144: dmt.v1.MemberVerification
-	(*DamagedRecord)(nil),           // 145: dmt.v1.DamagedRecord
-	(*CompactRequest)(nil),          // 146: dmt.v1.CompactRequest
-	(*CompactResponse)(nil),         // 147: dmt.v1.CompactResponse
-	(*Erasure)(nil),                 // 148: dmt.v1.Erasure
-	(*EraseNamesRequest)(nil),       // 149: dmt.v1.EraseNamesRequest
-	(*EraseNamesResponse)(nil),      // 150: dmt.v1.EraseNamesResponse
-	(*BackupRequest)(nil),           // 151: dmt.v1.BackupRequest
-	(*BackupResponse)(nil),          // 152: dmt.v1.BackupResponse
-	(*BackupHead)(nil),              // 153: dmt.v1.BackupHead
-	(*BackupEnd)(nil),               // 154: dmt.v1.BackupEnd
-	(*UsageRequest)(nil),            // 155: dmt.v1.UsageRequest
-	(*UsageResponse)(nil),           // 156: dmt.v1.UsageResponse
-	(*LimitUsage)(nil),              // 157: dmt.v1.LimitUsage
-	(*NameUsage)(nil),               // 158: dmt.v1.NameUsage
-	(*MemberUsage)(nil),             // 159: dmt.v1.MemberUsage
-	(*StoredFile)(nil),              // 160: dmt.v1.StoredFile
-	(*StoredSketch)(nil),            // 161: dmt.v1.StoredSketch
-	(*StoredBin)(nil),               // 162: dmt.v1.StoredBin
-	(*PeerVerificationRequest)(nil), // 163: dmt.v1.PeerVerificationRequest
-	(*HelloRequest)(nil),            // 164: dmt.v1.HelloRequest
-	(*HelloResponse)(nil),           // 165: dmt.v1.HelloResponse
-	(*LaterEpoch)(nil),              // 166: dmt.v1.LaterEpoch
-	(*EntryMark)(nil),               // 167: dmt.v1.EntryMark
-	(*HeartbeatRequest)(nil),        // 168: dmt.v1.HeartbeatRequest
-	(*HeartbeatResponse)(nil),       // 169: dmt.v1.HeartbeatResponse
-	(*ReadIndexRequest)(nil),        // 170: dmt.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),       // 171: dmt.v1.ReadIndexResponse
-	(*ErrorDetail)(nil),             // 172: dmt.v1.ErrorDetail
-	(*Hint)(nil),                    // 173: dmt.v1.Hint
-	(*HintCondition)(nil),           // 174: dmt.v1.HintCondition
-	(*SendersRequest)(nil),          // 175: dmt.v1.SendersRequest
-	(*SendersResponse)(nil),         // 176: dmt.v1.SendersResponse
-	(*SenderOutcome)(nil),           // 177: dmt.v1.SenderOutcome
-	(*NodeOutcome)(nil),             // 178: dmt.v1.NodeOutcome
-	(*SendersMember)(nil),           // 179: dmt.v1.SendersMember
-	(*PeerStreamUsageRequest)(nil),  // 180: dmt.v1.PeerStreamUsageRequest
-	(*PeerStreamUsageResponse)(nil), // 181: dmt.v1.PeerStreamUsageResponse
-	(*PeerSendersRequest)(nil),      // 182: dmt.v1.PeerSendersRequest
-	(*PeerSendersResponse)(nil),     // 183: dmt.v1.PeerSendersResponse
-	(*ChangesRequest)(nil),          // 184: dmt.v1.ChangesRequest
-	(*ChangesResponse)(nil),         // 185: dmt.v1.ChangesResponse
-	(*Disruption)(nil),              // 186: dmt.v1.Disruption
-	(*Requests)(nil),                // 187: dmt.v1.Requests
-	(*MetricChange)(nil),            // 188: dmt.v1.MetricChange
-	(*Period)(nil),                  // 189: dmt.v1.Period
-	nil,                             // 190: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	nil,                             // 191: dmt.v1.Cause.LabelsEntry
-	nil,                             // 192: dmt.v1.Cause.AliasesEntry
-	nil,                             // 193: dmt.v1.Mover.LabelsEntry
-	nil,                             // 194: dmt.v1.Mover.AliasesEntry
-	nil,                             // 195: dmt.v1.Member.FormatVersionsEntry
-	nil,                             // 196: dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	nil,                             // 197: dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
-	nil,                             // 198: dmt.v1.Disruption.FailedLabelsEntry
-	(*timestamppb.Timestamp)(nil),   // 199: google.protobuf.Timestamp
-	(*structpb.ListValue)(nil),      // 200: google.protobuf.ListValue
-	(*structpb.Value)(nil),          // 201: google.protobuf.Value
-	(*structpb.Struct)(nil),         // 202: google.protobuf.Struct
-	(*ReadLoadsRequest)(nil),        // 203: dmt.v1.ReadLoadsRequest
-	(*WriteLoadsRequest)(nil),       // 204: dmt.v1.WriteLoadsRequest
-	(*ReadLoadsResponse)(nil),       // 205: dmt.v1.ReadLoadsResponse
-	(*WriteLoadsResponse)(nil),      // 206: dmt.v1.WriteLoadsResponse
+	(*ReadLoadsRequest)(nil),        // 23: dmt.v1.ReadLoadsRequest
+	(*ReadLoadsResponse)(nil),       // 24: dmt.v1.ReadLoadsResponse
+	(*WriteLoadsRequest)(nil),       // 25: dmt.v1.WriteLoadsRequest
+	(*WriteLoadsResponse)(nil),      // 26: dmt.v1.WriteLoadsResponse
+	(*LoadRecord)(nil),              // 27: dmt.v1.LoadRecord
+	(*NodeCovers)(nil),              // 28: dmt.v1.NodeCovers
+	(*PastDelete)(nil),              // 29: dmt.v1.PastDelete
+	(*Cover)(nil),                   // 30: dmt.v1.Cover
+	(*Edge)(nil),                    // 31: dmt.v1.Edge
+	(*PlanImportRequest)(nil),       // 32: dmt.v1.PlanImportRequest
+	(*SourceSeries)(nil),            // 33: dmt.v1.SourceSeries
+	(*StoredRun)(nil),               // 34: dmt.v1.StoredRun
+	(*ImportSpan)(nil),              // 35: dmt.v1.ImportSpan
+	(*ImportLayout)(nil),            // 36: dmt.v1.ImportLayout
+	(*ImportSeries)(nil),            // 37: dmt.v1.ImportSeries
+	(*PlanImportResponse)(nil),      // 38: dmt.v1.PlanImportResponse
+	(*ImportRequest)(nil),           // 39: dmt.v1.ImportRequest
+	(*ImportResponse)(nil),          // 40: dmt.v1.ImportResponse
+	(*ImportOutcome)(nil),           // 41: dmt.v1.ImportOutcome
+	(*ImportLoadRequest)(nil),       // 42: dmt.v1.ImportLoadRequest
+	(*ImportLoadResponse)(nil),      // 43: dmt.v1.ImportLoadResponse
+	(*QueryRequest)(nil),            // 44: dmt.v1.QueryRequest
+	(*ResultSeries)(nil),            // 45: dmt.v1.ResultSeries
+	(*QueryResponse)(nil),           // 46: dmt.v1.QueryResponse
+	(*Calendar)(nil),                // 47: dmt.v1.Calendar
+	(*NodeMatches)(nil),             // 48: dmt.v1.NodeMatches
+	(*NodeMatch)(nil),               // 49: dmt.v1.NodeMatch
+	(*MatchNodesRequest)(nil),       // 50: dmt.v1.MatchNodesRequest
+	(*MatchNodesResponse)(nil),      // 51: dmt.v1.MatchNodesResponse
+	(*QueryStreamResponse)(nil),     // 52: dmt.v1.QueryStreamResponse
+	(*QueryStreamEnd)(nil),          // 53: dmt.v1.QueryStreamEnd
+	(*Completeness)(nil),            // 54: dmt.v1.Completeness
+	(*ReplacedNodes)(nil),           // 55: dmt.v1.ReplacedNodes
+	(*MissingNode)(nil),             // 56: dmt.v1.MissingNode
+	(*Result)(nil),                  // 57: dmt.v1.Result
+	(*Extremes)(nil),                // 58: dmt.v1.Extremes
+	(*Resolutions)(nil),             // 59: dmt.v1.Resolutions
+	(*Resolution)(nil),              // 60: dmt.v1.Resolution
+	(*Votes)(nil),                   // 61: dmt.v1.Votes
+	(*Shape)(nil),                   // 62: dmt.v1.Shape
+	(*RangeCount)(nil),              // 63: dmt.v1.RangeCount
+	(*StatEstimate)(nil),            // 64: dmt.v1.StatEstimate
+	(*Histogram)(nil),               // 65: dmt.v1.Histogram
+	(*BinCount)(nil),                // 66: dmt.v1.BinCount
+	(*QuantileEstimate)(nil),        // 67: dmt.v1.QuantileEstimate
+	(*WatchRequest)(nil),            // 68: dmt.v1.WatchRequest
+	(*WatchResponse)(nil),           // 69: dmt.v1.WatchResponse
+	(*MetricsRequest)(nil),          // 70: dmt.v1.MetricsRequest
+	(*MetricsResponse)(nil),         // 71: dmt.v1.MetricsResponse
+	(*LabelNames)(nil),              // 72: dmt.v1.LabelNames
+	(*LabelSetMatch)(nil),           // 73: dmt.v1.LabelSetMatch
+	(*LabelSetCount)(nil),           // 74: dmt.v1.LabelSetCount
+	(*MetricInfo)(nil),              // 75: dmt.v1.MetricInfo
+	(*NodesRequest)(nil),            // 76: dmt.v1.NodesRequest
+	(*NodesResponse)(nil),           // 77: dmt.v1.NodesResponse
+	(*NodeInfo)(nil),                // 78: dmt.v1.NodeInfo
+	(*SketchesRequest)(nil),         // 79: dmt.v1.SketchesRequest
+	(*SketchesResponse)(nil),        // 80: dmt.v1.SketchesResponse
+	(*BucketSketch)(nil),            // 81: dmt.v1.BucketSketch
+	(*DeleteRequest)(nil),           // 82: dmt.v1.DeleteRequest
+	(*DeleteResponse)(nil),          // 83: dmt.v1.DeleteResponse
+	(*LostResolution)(nil),          // 84: dmt.v1.LostResolution
+	(*QuarantineRequest)(nil),       // 85: dmt.v1.QuarantineRequest
+	(*QuarantineResponse)(nil),      // 86: dmt.v1.QuarantineResponse
+	(*PlanRemovalRequest)(nil),      // 87: dmt.v1.PlanRemovalRequest
+	(*PlanRemovalResponse)(nil),     // 88: dmt.v1.PlanRemovalResponse
+	(*ReleasedSeries)(nil),          // 89: dmt.v1.ReleasedSeries
+	(*QuarantinesRequest)(nil),      // 90: dmt.v1.QuarantinesRequest
+	(*QuarantinesResponse)(nil),     // 91: dmt.v1.QuarantinesResponse
+	(*QuarantineInfo)(nil),          // 92: dmt.v1.QuarantineInfo
+	(*OutliersRequest)(nil),         // 93: dmt.v1.OutliersRequest
+	(*OutliersResponse)(nil),        // 94: dmt.v1.OutliersResponse
+	(*Outlier)(nil),                 // 95: dmt.v1.Outlier
+	(*Interval)(nil),                // 96: dmt.v1.Interval
+	(*ExplainRequest)(nil),          // 97: dmt.v1.ExplainRequest
+	(*ExplainResponse)(nil),         // 98: dmt.v1.ExplainResponse
+	(*ComparedWindow)(nil),          // 99: dmt.v1.ComparedWindow
+	(*Cause)(nil),                   // 100: dmt.v1.Cause
+	(*Mover)(nil),                   // 101: dmt.v1.Mover
+	(*Replacement)(nil),             // 102: dmt.v1.Replacement
+	(*QuantileChange)(nil),          // 103: dmt.v1.QuantileChange
+	(*Comparison)(nil),              // 104: dmt.v1.Comparison
+	(*Portion)(nil),                 // 105: dmt.v1.Portion
+	(*StatusRequest)(nil),           // 106: dmt.v1.StatusRequest
+	(*StatusResponse)(nil),          // 107: dmt.v1.StatusResponse
+	(*GatewayStatus)(nil),           // 108: dmt.v1.GatewayStatus
+	(*ClusterStatus)(nil),           // 109: dmt.v1.ClusterStatus
+	(*SharedSeriesRequest)(nil),     // 110: dmt.v1.SharedSeriesRequest
+	(*SharedSeriesResponse)(nil),    // 111: dmt.v1.SharedSeriesResponse
+	(*SharedSeries)(nil),            // 112: dmt.v1.SharedSeries
+	(*LogHold)(nil),                 // 113: dmt.v1.LogHold
+	(*AlarmDetail)(nil),             // 114: dmt.v1.AlarmDetail
+	(*HeldBack)(nil),                // 115: dmt.v1.HeldBack
+	(*Limit)(nil),                   // 116: dmt.v1.Limit
+	(*Tier)(nil),                    // 117: dmt.v1.Tier
+	(*Member)(nil),                  // 118: dmt.v1.Member
+	(*JoinRequest)(nil),             // 119: dmt.v1.JoinRequest
+	(*JoinResponse)(nil),            // 120: dmt.v1.JoinResponse
+	(*RemoveRequest)(nil),           // 121: dmt.v1.RemoveRequest
+	(*RemoveResponse)(nil),          // 122: dmt.v1.RemoveResponse
+	(*TransferRequest)(nil),         // 123: dmt.v1.TransferRequest
+	(*TransferResponse)(nil),        // 124: dmt.v1.TransferResponse
+	(*TokensRequest)(nil),           // 125: dmt.v1.TokensRequest
+	(*TokensResponse)(nil),          // 126: dmt.v1.TokensResponse
+	(*Token)(nil),                   // 127: dmt.v1.Token
+	(*SetTokenRequest)(nil),         // 128: dmt.v1.SetTokenRequest
+	(*RevokeTokenRequest)(nil),      // 129: dmt.v1.RevokeTokenRequest
+	(*RevokeTokenResponse)(nil),     // 130: dmt.v1.RevokeTokenResponse
+	(*PeerExportRequest)(nil),       // 131: dmt.v1.PeerExportRequest
+	(*PeerExportResponse)(nil),      // 132: dmt.v1.PeerExportResponse
+	(*PeerRefusal)(nil),             // 133: dmt.v1.PeerRefusal
+	(*PeerResetTokenRequest)(nil),   // 134: dmt.v1.PeerResetTokenRequest
+	(*PeerResetTokenResponse)(nil),  // 135: dmt.v1.PeerResetTokenResponse
+	(*RetentionRequest)(nil),        // 136: dmt.v1.RetentionRequest
+	(*SetRetentionRequest)(nil),     // 137: dmt.v1.SetRetentionRequest
+	(*RetentionResponse)(nil),       // 138: dmt.v1.RetentionResponse
+	(*RetentionRule)(nil),           // 139: dmt.v1.RetentionRule
+	(*RetentionRulesRequest)(nil),   // 140: dmt.v1.RetentionRulesRequest
+	(*SetRetentionRuleRequest)(nil), // 141: dmt.v1.SetRetentionRuleRequest
+	(*RetentionRulesResponse)(nil),  // 142: dmt.v1.RetentionRulesResponse
+	(*NameRetention)(nil),           // 143: dmt.v1.NameRetention
+	(*KeptTier)(nil),                // 144: dmt.v1.KeptTier
+	(*ClockRequest)(nil),            // 145: dmt.v1.ClockRequest
+	(*ClockResponse)(nil),           // 146: dmt.v1.ClockResponse
+	(*AcceptClockRequest)(nil),      // 147: dmt.v1.AcceptClockRequest
+	(*SetClockRequest)(nil),         // 148: dmt.v1.SetClockRequest
+	(*VerifyRequest)(nil),           // 149: dmt.v1.VerifyRequest
+	(*VerifyResponse)(nil),          // 150: dmt.v1.VerifyResponse
+	(*VerificationRequest)(nil),     // 151: dmt.v1.VerificationRequest
+	(*VerificationResponse)(nil),    // 152: dmt.v1.VerificationResponse
+	(*MemberVerification)(nil),      // 153: dmt.v1.MemberVerification
+	(*DamagedRecord)(nil),           // 154: dmt.v1.DamagedRecord
+	(*CompactRequest)(nil),          // 155: dmt.v1.CompactRequest
+	(*CompactResponse)(nil),         // 156: dmt.v1.CompactResponse
+	(*Erasure)(nil),                 // 157: dmt.v1.Erasure
+	(*EraseNamesRequest)(nil),       // 158: dmt.v1.EraseNamesRequest
+	(*EraseNamesResponse)(nil),      // 159: dmt.v1.EraseNamesResponse
+	(*BackupRequest)(nil),           // 160: dmt.v1.BackupRequest
+	(*BackupResponse)(nil),          // 161: dmt.v1.BackupResponse
+	(*BackupHead)(nil),              // 162: dmt.v1.BackupHead
+	(*BackupEnd)(nil),               // 163: dmt.v1.BackupEnd
+	(*UsageRequest)(nil),            // 164: dmt.v1.UsageRequest
+	(*UsageResponse)(nil),           // 165: dmt.v1.UsageResponse
+	(*LimitUsage)(nil),              // 166: dmt.v1.LimitUsage
+	(*NameUsage)(nil),               // 167: dmt.v1.NameUsage
+	(*MemberUsage)(nil),             // 168: dmt.v1.MemberUsage
+	(*StoredFile)(nil),              // 169: dmt.v1.StoredFile
+	(*StoredSketch)(nil),            // 170: dmt.v1.StoredSketch
+	(*StoredBin)(nil),               // 171: dmt.v1.StoredBin
+	(*PeerVerificationRequest)(nil), // 172: dmt.v1.PeerVerificationRequest
+	(*HelloRequest)(nil),            // 173: dmt.v1.HelloRequest
+	(*HelloResponse)(nil),           // 174: dmt.v1.HelloResponse
+	(*LaterEpoch)(nil),              // 175: dmt.v1.LaterEpoch
+	(*EntryMark)(nil),               // 176: dmt.v1.EntryMark
+	(*HeartbeatRequest)(nil),        // 177: dmt.v1.HeartbeatRequest
+	(*HeartbeatResponse)(nil),       // 178: dmt.v1.HeartbeatResponse
+	(*ReadIndexRequest)(nil),        // 179: dmt.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),       // 180: dmt.v1.ReadIndexResponse
+	(*ErrorDetail)(nil),             // 181: dmt.v1.ErrorDetail
+	(*Hint)(nil),                    // 182: dmt.v1.Hint
+	(*HintCondition)(nil),           // 183: dmt.v1.HintCondition
+	(*SendersRequest)(nil),          // 184: dmt.v1.SendersRequest
+	(*SendersResponse)(nil),         // 185: dmt.v1.SendersResponse
+	(*SenderOutcome)(nil),           // 186: dmt.v1.SenderOutcome
+	(*NodeOutcome)(nil),             // 187: dmt.v1.NodeOutcome
+	(*SendersMember)(nil),           // 188: dmt.v1.SendersMember
+	(*PeerStreamUsageRequest)(nil),  // 189: dmt.v1.PeerStreamUsageRequest
+	(*PeerStreamUsageResponse)(nil), // 190: dmt.v1.PeerStreamUsageResponse
+	(*PeerSendersRequest)(nil),      // 191: dmt.v1.PeerSendersRequest
+	(*PeerSendersResponse)(nil),     // 192: dmt.v1.PeerSendersResponse
+	(*ChangesRequest)(nil),          // 193: dmt.v1.ChangesRequest
+	(*ChangesResponse)(nil),         // 194: dmt.v1.ChangesResponse
+	(*Disruption)(nil),              // 195: dmt.v1.Disruption
+	(*Requests)(nil),                // 196: dmt.v1.Requests
+	(*MetricChange)(nil),            // 197: dmt.v1.MetricChange
+	(*Period)(nil),                  // 198: dmt.v1.Period
+	nil,                             // 199: dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	nil,                             // 200: dmt.v1.Cause.LabelsEntry
+	nil,                             // 201: dmt.v1.Cause.AliasesEntry
+	nil,                             // 202: dmt.v1.Mover.LabelsEntry
+	nil,                             // 203: dmt.v1.Mover.AliasesEntry
+	nil,                             // 204: dmt.v1.Member.FormatVersionsEntry
+	nil,                             // 205: dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	nil,                             // 206: dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	nil,                             // 207: dmt.v1.Disruption.FailedLabelsEntry
+	(*timestamppb.Timestamp)(nil),   // 208: google.protobuf.Timestamp
+	(*structpb.ListValue)(nil),      // 209: google.protobuf.ListValue
+	(*structpb.Value)(nil),          // 210: google.protobuf.Value
+	(*structpb.Struct)(nil),         // 211: google.protobuf.Struct
 }
 var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	7,   // 0: dmt.v1.IngestRequest.batches:type_name -> dmt.v1.Batch
@@ -18041,7 +18883,7 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	2,   // 2: dmt.v1.IngestRequest.losses:type_name -> dmt.v1.LossReport
 	1,   // 3: dmt.v1.PeerIngestRequest.requests:type_name -> dmt.v1.IngestRequest
 	6,   // 4: dmt.v1.PeerIngestResponse.answers:type_name -> dmt.v1.PeerIngestAnswer
-	172, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
+	181, // 5: dmt.v1.PeerIngestAnswer.detail:type_name -> dmt.v1.ErrorDetail
 	11,  // 6: dmt.v1.PeerIngestAnswer.response:type_name -> dmt.v1.IngestResponse
 	10,  // 7: dmt.v1.Batch.entries:type_name -> dmt.v1.Entry
 	9,   // 8: dmt.v1.Batch.salvaged:type_name -> dmt.v1.Salvaged
@@ -18055,388 +18897,399 @@ var file_dmt_v1_tracker_proto_depIdxs = []int32{
 	20,  // 16: dmt.v1.HandInStreamsResponse.streams:type_name -> dmt.v1.StreamMemory
 	13,  // 17: dmt.v1.StreamMemory.refused:type_name -> dmt.v1.Refusal
 	3,   // 18: dmt.v1.AddValuesRequest.clock:type_name -> dmt.v1.ClockReport
-	24,  // 19: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
-	26,  // 20: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
-	26,  // 21: dmt.v1.StoredRun.last_rows:type_name -> dmt.v1.ImportSpan
-	26,  // 22: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
-	26,  // 23: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
-	27,  // 24: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
-	32,  // 25: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
-	25,  // 26: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
-	190, // 27: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
-	28,  // 28: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
-	32,  // 29: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
-	26,  // 30: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
-	36,  // 31: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
-	199, // 32: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
-	199, // 33: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
-	199, // 34: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
-	199, // 35: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
-	48,  // 36: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
-	45,  // 37: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
-	38,  // 38: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
-	199, // 39: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
-	39,  // 40: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	200, // 41: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
-	200, // 42: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	199, // 43: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
-	173, // 44: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
-	40,  // 45: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
-	39,  // 46: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
-	37,  // 47: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
-	48,  // 48: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
-	44,  // 49: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
-	199, // 50: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
-	199, // 51: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
-	47,  // 52: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
-	201, // 53: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
-	201, // 54: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
-	201, // 55: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
-	46,  // 56: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
-	47,  // 57: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
-	199, // 58: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
-	199, // 59: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
-	199, // 60: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
-	201, // 61: dmt.v1.Result.min:type_name -> google.protobuf.Value
-	201, // 62: dmt.v1.Result.max:type_name -> google.protobuf.Value
-	58,  // 63: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
-	202, // 64: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
-	53,  // 65: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
-	52,  // 66: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
-	49,  // 67: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
-	50,  // 68: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
-	200, // 69: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
-	58,  // 70: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
-	58,  // 71: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
-	51,  // 72: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
-	58,  // 73: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
-	54,  // 74: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
-	55,  // 75: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
-	56,  // 76: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
-	201, // 77: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
-	201, // 78: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
-	201, // 79: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
-	201, // 80: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
-	201, // 81: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
-	57,  // 82: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
-	57,  // 83: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
-	201, // 84: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
-	201, // 85: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
-	201, // 86: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
-	201, // 87: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
-	35,  // 88: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
-	37,  // 89: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
-	66,  // 90: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
-	200, // 91: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	173, // 92: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
-	64,  // 93: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
-	63,  // 94: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
-	65,  // 95: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
-	65,  // 96: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
-	199, // 97: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
-	199, // 98: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
-	69,  // 99: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
-	200, // 100: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	199, // 101: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
-	199, // 102: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
-	72,  // 103: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
-	39,  // 104: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	200, // 105: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
-	173, // 106: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
-	199, // 107: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
-	199, // 108: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
-	199, // 109: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
-	75,  // 110: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
-	39,  // 111: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
-	199, // 112: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
-	199, // 113: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
-	199, // 114: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
-	199, // 115: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
-	75,  // 116: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
-	39,  // 117: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
-	76,  // 118: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
-	199, // 119: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
-	199, // 120: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
-	75,  // 121: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
-	80,  // 122: dmt.v1.PlanRemovalResponse.released:type_name -> dmt.v1.ReleasedSeries
-	83,  // 123: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
-	200, // 124: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	199, // 125: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
-	199, // 126: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
-	199, // 127: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
-	199, // 128: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
-	199, // 129: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
-	199, // 130: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
-	199, // 131: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
-	199, // 132: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
-	58,  // 133: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
-	87,  // 134: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
-	87,  // 135: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
-	86,  // 136: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
-	50,  // 137: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
-	39,  // 138: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
-	200, // 139: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
-	200, // 140: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	199, // 141: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
-	200, // 142: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
-	173, // 143: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
-	58,  // 144: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
-	58,  // 145: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
-	87,  // 146: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
-	201, // 147: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
-	201, // 148: dmt.v1.Interval.value:type_name -> google.protobuf.Value
-	201, // 149: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
-	201, // 150: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
-	91,  // 151: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
-	90,  // 152: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
-	90,  // 153: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
-	95,  // 154: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
-	95,  // 155: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
-	200, // 156: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
-	200, // 157: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	92,  // 158: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
-	94,  // 159: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
-	200, // 160: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
-	93,  // 161: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
-	173, // 162: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
-	199, // 163: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
-	199, // 164: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
-	199, // 165: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
-	199, // 166: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
-	39,  // 167: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
-	199, // 168: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
-	191, // 169: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
-	192, // 170: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
-	95,  // 171: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
-	95,  // 172: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
-	193, // 173: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
-	194, // 174: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
-	95,  // 175: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
-	95,  // 176: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
-	95,  // 177: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
-	95,  // 178: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
-	96,  // 179: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
-	96,  // 180: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
-	58,  // 181: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
-	199, // 182: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
-	108, // 183: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
-	109, // 184: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
-	106, // 185: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
-	107, // 186: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
-	105, // 187: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
-	199, // 188: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
-	104, // 189: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
-	99,  // 190: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
-	199, // 191: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
-	100, // 192: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
-	98,  // 193: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
-	103, // 194: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
-	199, // 195: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
-	195, // 196: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
-	109, // 197: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
-	118, // 198: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
-	199, // 199: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
-	199, // 200: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
-	199, // 201: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
-	118, // 202: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
-	124, // 203: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
-	135, // 204: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
-	130, // 205: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
-	130, // 206: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
-	130, // 207: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
-	134, // 208: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
-	199, // 209: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
-	199, // 210: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
-	199, // 211: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
-	199, // 212: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
-	199, // 213: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
-	199, // 214: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
-	199, // 215: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
-	199, // 216: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
-	109, // 217: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
-	144, // 218: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
-	145, // 219: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
-	147, // 220: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
-	148, // 221: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
-	148, // 222: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
-	153, // 223: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
-	154, // 224: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
-	199, // 225: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
-	158, // 226: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
-	159, // 227: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
-	157, // 228: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
-	199, // 229: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
-	108, // 230: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
-	66,  // 231: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
-	199, // 232: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
-	199, // 233: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
-	201, // 234: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
-	201, // 235: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
-	162, // 236: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
-	49,  // 237: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
-	50,  // 238: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
-	201, // 239: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
-	201, // 240: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
-	167, // 241: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
-	166, // 242: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
-	167, // 243: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
-	166, // 244: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
-	196, // 245: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
-	167, // 246: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
-	105, // 247: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
-	167, // 248: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
-	173, // 249: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
-	174, // 250: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
-	177, // 251: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	179, // 252: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
-	200, // 253: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	199, // 254: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
-	178, // 255: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
-	199, // 256: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
-	199, // 257: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
-	197, // 258: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
-	157, // 259: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
-	175, // 260: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
-	177, // 261: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
-	199, // 262: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
-	188, // 263: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
-	199, // 264: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
-	199, // 265: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
-	200, // 266: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
-	200, // 267: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
-	200, // 268: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
-	186, // 269: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
-	200, // 270: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
-	199, // 271: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
-	187, // 272: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
-	187, // 273: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
-	198, // 274: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
-	199, // 275: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
-	199, // 276: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
-	199, // 277: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
-	189, // 278: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
-	189, // 279: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
-	91,  // 280: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
-	92,  // 281: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
-	199, // 282: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
-	199, // 283: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
-	58,  // 284: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
-	58,  // 285: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
-	1,   // 286: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
-	21,  // 287: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
-	35,  // 288: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
-	35,  // 289: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
-	59,  // 290: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
-	61,  // 291: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
-	67,  // 292: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
-	67,  // 293: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
-	70,  // 294: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
-	73,  // 295: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
-	76,  // 296: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
-	41,  // 297: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
-	78,  // 298: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
-	81,  // 299: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
-	175, // 300: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
-	14,  // 301: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
-	203, // 302: dmt.v1.Tracker.ReadLoads:input_type -> dmt.v1.ReadLoadsRequest
-	204, // 303: dmt.v1.Tracker.WriteLoads:input_type -> dmt.v1.WriteLoadsRequest
-	17,  // 304: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
-	23,  // 305: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
-	30,  // 306: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
-	84,  // 307: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
-	88,  // 308: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
-	184, // 309: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
-	97,  // 310: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
-	110, // 311: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
-	112, // 312: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
-	114, // 313: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
-	127, // 314: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
-	128, // 315: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
-	131, // 316: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
-	132, // 317: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
-	136, // 318: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
-	138, // 319: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
-	139, // 320: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
-	116, // 321: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
-	119, // 322: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
-	120, // 323: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
-	140, // 324: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
-	142, // 325: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
-	101, // 326: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
-	155, // 327: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
-	146, // 328: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
-	151, // 329: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
-	164, // 330: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
-	168, // 331: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
-	170, // 332: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
-	4,   // 333: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
-	163, // 334: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
-	122, // 335: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
-	125, // 336: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
-	182, // 337: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
-	180, // 338: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
-	33,  // 339: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
-	149, // 340: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
-	11,  // 341: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
-	22,  // 342: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
-	37,  // 343: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
-	43,  // 344: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
-	60,  // 345: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
-	62,  // 346: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
-	68,  // 347: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
-	68,  // 348: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
-	71,  // 349: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
-	74,  // 350: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
-	77,  // 351: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
-	42,  // 352: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
-	79,  // 353: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
-	82,  // 354: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
-	176, // 355: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
-	15,  // 356: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
-	205, // 357: dmt.v1.Tracker.ReadLoads:output_type -> dmt.v1.ReadLoadsResponse
-	206, // 358: dmt.v1.Tracker.WriteLoads:output_type -> dmt.v1.WriteLoadsResponse
-	19,  // 359: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
-	29,  // 360: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
-	31,  // 361: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
-	85,  // 362: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
-	89,  // 363: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
-	185, // 364: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
-	98,  // 365: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
-	111, // 366: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
-	113, // 367: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
-	115, // 368: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
-	129, // 369: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
-	129, // 370: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
-	133, // 371: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
-	133, // 372: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
-	137, // 373: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
-	137, // 374: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
-	137, // 375: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
-	117, // 376: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
-	118, // 377: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
-	121, // 378: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
-	141, // 379: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
-	143, // 380: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
-	102, // 381: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
-	156, // 382: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
-	147, // 383: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
-	152, // 384: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
-	165, // 385: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
-	169, // 386: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
-	171, // 387: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
-	5,   // 388: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
-	144, // 389: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
-	123, // 390: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
-	126, // 391: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
-	183, // 392: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
-	181, // 393: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
-	34,  // 394: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
-	150, // 395: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
-	341, // [341:396] is the sub-list for method output_type
-	286, // [286:341] is the sub-list for method input_type
-	286, // [286:286] is the sub-list for extension type_name
-	286, // [286:286] is the sub-list for extension extendee
-	0,   // [0:286] is the sub-list for field type_name
+	27,  // 19: dmt.v1.ReadLoadsResponse.records:type_name -> dmt.v1.LoadRecord
+	28,  // 20: dmt.v1.ReadLoadsResponse.nodes:type_name -> dmt.v1.NodeCovers
+	29,  // 21: dmt.v1.ReadLoadsResponse.deletes:type_name -> dmt.v1.PastDelete
+	27,  // 22: dmt.v1.WriteLoadsRequest.records:type_name -> dmt.v1.LoadRecord
+	28,  // 23: dmt.v1.WriteLoadsRequest.nodes:type_name -> dmt.v1.NodeCovers
+	30,  // 24: dmt.v1.WriteLoadsRequest.common:type_name -> dmt.v1.Cover
+	30,  // 25: dmt.v1.NodeCovers.covers:type_name -> dmt.v1.Cover
+	30,  // 26: dmt.v1.NodeCovers.others:type_name -> dmt.v1.Cover
+	30,  // 27: dmt.v1.NodeCovers.filled:type_name -> dmt.v1.Cover
+	31,  // 28: dmt.v1.Cover.first:type_name -> dmt.v1.Edge
+	31,  // 29: dmt.v1.Cover.last:type_name -> dmt.v1.Edge
+	33,  // 30: dmt.v1.PlanImportRequest.series:type_name -> dmt.v1.SourceSeries
+	35,  // 31: dmt.v1.StoredRun.first_rows:type_name -> dmt.v1.ImportSpan
+	35,  // 32: dmt.v1.StoredRun.last_rows:type_name -> dmt.v1.ImportSpan
+	35,  // 33: dmt.v1.ImportLayout.span:type_name -> dmt.v1.ImportSpan
+	35,  // 34: dmt.v1.ImportSeries.taken:type_name -> dmt.v1.ImportSpan
+	36,  // 35: dmt.v1.ImportSeries.layouts:type_name -> dmt.v1.ImportLayout
+	41,  // 36: dmt.v1.PlanImportResponse.skipped:type_name -> dmt.v1.ImportOutcome
+	34,  // 37: dmt.v1.PlanImportResponse.runs:type_name -> dmt.v1.StoredRun
+	199, // 38: dmt.v1.PlanImportResponse.kept_from_by_width:type_name -> dmt.v1.PlanImportResponse.KeptFromByWidthEntry
+	37,  // 39: dmt.v1.ImportRequest.series:type_name -> dmt.v1.ImportSeries
+	41,  // 40: dmt.v1.ImportResponse.outcomes:type_name -> dmt.v1.ImportOutcome
+	35,  // 41: dmt.v1.ImportResponse.span:type_name -> dmt.v1.ImportSpan
+	45,  // 42: dmt.v1.QueryRequest.only_series:type_name -> dmt.v1.ResultSeries
+	208, // 43: dmt.v1.QueryResponse.from:type_name -> google.protobuf.Timestamp
+	208, // 44: dmt.v1.QueryResponse.to:type_name -> google.protobuf.Timestamp
+	208, // 45: dmt.v1.QueryResponse.asked_from:type_name -> google.protobuf.Timestamp
+	208, // 46: dmt.v1.QueryResponse.asked_to:type_name -> google.protobuf.Timestamp
+	57,  // 47: dmt.v1.QueryResponse.results:type_name -> dmt.v1.Result
+	54,  // 48: dmt.v1.QueryResponse.completeness:type_name -> dmt.v1.Completeness
+	47,  // 49: dmt.v1.QueryResponse.calendar:type_name -> dmt.v1.Calendar
+	208, // 50: dmt.v1.QueryResponse.utc_days_until:type_name -> google.protobuf.Timestamp
+	48,  // 51: dmt.v1.QueryResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	209, // 52: dmt.v1.QueryResponse.warnings:type_name -> google.protobuf.ListValue
+	209, // 53: dmt.v1.QueryResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	208, // 54: dmt.v1.QueryResponse.expired_before:type_name -> google.protobuf.Timestamp
+	182, // 55: dmt.v1.QueryResponse.hint:type_name -> dmt.v1.Hint
+	49,  // 56: dmt.v1.NodeMatches.list:type_name -> dmt.v1.NodeMatch
+	48,  // 57: dmt.v1.MatchNodesResponse.matches:type_name -> dmt.v1.NodeMatches
+	46,  // 58: dmt.v1.QueryStreamResponse.head:type_name -> dmt.v1.QueryResponse
+	57,  // 59: dmt.v1.QueryStreamResponse.results:type_name -> dmt.v1.Result
+	53,  // 60: dmt.v1.QueryStreamResponse.end:type_name -> dmt.v1.QueryStreamEnd
+	208, // 61: dmt.v1.Completeness.expected_from:type_name -> google.protobuf.Timestamp
+	208, // 62: dmt.v1.Completeness.expected_to:type_name -> google.protobuf.Timestamp
+	56,  // 63: dmt.v1.Completeness.missing_nodes:type_name -> dmt.v1.MissingNode
+	210, // 64: dmt.v1.Completeness.missing_values_estimated:type_name -> google.protobuf.Value
+	210, // 65: dmt.v1.Completeness.median_lower:type_name -> google.protobuf.Value
+	210, // 66: dmt.v1.Completeness.median_upper:type_name -> google.protobuf.Value
+	55,  // 67: dmt.v1.Completeness.replaced:type_name -> dmt.v1.ReplacedNodes
+	56,  // 68: dmt.v1.ReplacedNodes.not_replaced:type_name -> dmt.v1.MissingNode
+	208, // 69: dmt.v1.MissingNode.last_seen:type_name -> google.protobuf.Timestamp
+	208, // 70: dmt.v1.Result.from:type_name -> google.protobuf.Timestamp
+	208, // 71: dmt.v1.Result.to:type_name -> google.protobuf.Timestamp
+	210, // 72: dmt.v1.Result.min:type_name -> google.protobuf.Value
+	210, // 73: dmt.v1.Result.max:type_name -> google.protobuf.Value
+	67,  // 74: dmt.v1.Result.estimates:type_name -> dmt.v1.QuantileEstimate
+	211, // 75: dmt.v1.Result.labels:type_name -> google.protobuf.Struct
+	62,  // 76: dmt.v1.Result.shape:type_name -> dmt.v1.Shape
+	61,  // 77: dmt.v1.Result.votes:type_name -> dmt.v1.Votes
+	58,  // 78: dmt.v1.Result.extremes:type_name -> dmt.v1.Extremes
+	59,  // 79: dmt.v1.Result.resolutions:type_name -> dmt.v1.Resolutions
+	209, // 80: dmt.v1.Result.units:type_name -> google.protobuf.ListValue
+	67,  // 81: dmt.v1.Extremes.min:type_name -> dmt.v1.QuantileEstimate
+	67,  // 82: dmt.v1.Extremes.max:type_name -> dmt.v1.QuantileEstimate
+	60,  // 83: dmt.v1.Resolutions.parts:type_name -> dmt.v1.Resolution
+	67,  // 84: dmt.v1.Votes.pooled:type_name -> dmt.v1.QuantileEstimate
+	63,  // 85: dmt.v1.Shape.counts:type_name -> dmt.v1.RangeCount
+	64,  // 86: dmt.v1.Shape.stats:type_name -> dmt.v1.StatEstimate
+	65,  // 87: dmt.v1.Shape.histogram:type_name -> dmt.v1.Histogram
+	210, // 88: dmt.v1.StatEstimate.value:type_name -> google.protobuf.Value
+	210, // 89: dmt.v1.StatEstimate.lower:type_name -> google.protobuf.Value
+	210, // 90: dmt.v1.StatEstimate.upper:type_name -> google.protobuf.Value
+	210, // 91: dmt.v1.StatEstimate.max_relative_error:type_name -> google.protobuf.Value
+	210, // 92: dmt.v1.Histogram.edges:type_name -> google.protobuf.Value
+	66,  // 93: dmt.v1.Histogram.counts:type_name -> dmt.v1.BinCount
+	66,  // 94: dmt.v1.Histogram.below:type_name -> dmt.v1.BinCount
+	210, // 95: dmt.v1.QuantileEstimate.value:type_name -> google.protobuf.Value
+	210, // 96: dmt.v1.QuantileEstimate.lower:type_name -> google.protobuf.Value
+	210, // 97: dmt.v1.QuantileEstimate.upper:type_name -> google.protobuf.Value
+	210, // 98: dmt.v1.QuantileEstimate.max_relative_error:type_name -> google.protobuf.Value
+	44,  // 99: dmt.v1.WatchRequest.query:type_name -> dmt.v1.QueryRequest
+	46,  // 100: dmt.v1.WatchResponse.answer:type_name -> dmt.v1.QueryResponse
+	75,  // 101: dmt.v1.MetricsResponse.metrics:type_name -> dmt.v1.MetricInfo
+	209, // 102: dmt.v1.MetricsResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	182, // 103: dmt.v1.MetricsResponse.hint:type_name -> dmt.v1.Hint
+	73,  // 104: dmt.v1.MetricsResponse.match:type_name -> dmt.v1.LabelSetMatch
+	72,  // 105: dmt.v1.MetricsResponse.label_names:type_name -> dmt.v1.LabelNames
+	74,  // 106: dmt.v1.LabelSetMatch.visible:type_name -> dmt.v1.LabelSetCount
+	74,  // 107: dmt.v1.LabelSetMatch.quarantined:type_name -> dmt.v1.LabelSetCount
+	208, // 108: dmt.v1.MetricInfo.first:type_name -> google.protobuf.Timestamp
+	208, // 109: dmt.v1.MetricInfo.last:type_name -> google.protobuf.Timestamp
+	78,  // 110: dmt.v1.NodesResponse.nodes:type_name -> dmt.v1.NodeInfo
+	209, // 111: dmt.v1.NodesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	208, // 112: dmt.v1.NodeInfo.first:type_name -> google.protobuf.Timestamp
+	208, // 113: dmt.v1.NodeInfo.last:type_name -> google.protobuf.Timestamp
+	81,  // 114: dmt.v1.SketchesResponse.sketches:type_name -> dmt.v1.BucketSketch
+	48,  // 115: dmt.v1.SketchesResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	209, // 116: dmt.v1.SketchesResponse.warnings:type_name -> google.protobuf.ListValue
+	182, // 117: dmt.v1.SketchesResponse.hint:type_name -> dmt.v1.Hint
+	208, // 118: dmt.v1.SketchesResponse.expired_before:type_name -> google.protobuf.Timestamp
+	208, // 119: dmt.v1.DeleteResponse.from:type_name -> google.protobuf.Timestamp
+	208, // 120: dmt.v1.DeleteResponse.to:type_name -> google.protobuf.Timestamp
+	84,  // 121: dmt.v1.DeleteResponse.lost:type_name -> dmt.v1.LostResolution
+	48,  // 122: dmt.v1.DeleteResponse.matches:type_name -> dmt.v1.NodeMatches
+	208, // 123: dmt.v1.LostResolution.from:type_name -> google.protobuf.Timestamp
+	208, // 124: dmt.v1.LostResolution.to:type_name -> google.protobuf.Timestamp
+	208, // 125: dmt.v1.QuarantineResponse.from:type_name -> google.protobuf.Timestamp
+	208, // 126: dmt.v1.QuarantineResponse.to:type_name -> google.protobuf.Timestamp
+	84,  // 127: dmt.v1.QuarantineResponse.lost:type_name -> dmt.v1.LostResolution
+	48,  // 128: dmt.v1.QuarantineResponse.matches:type_name -> dmt.v1.NodeMatches
+	85,  // 129: dmt.v1.PlanRemovalRequest.request:type_name -> dmt.v1.QuarantineRequest
+	208, // 130: dmt.v1.PlanRemovalResponse.from:type_name -> google.protobuf.Timestamp
+	208, // 131: dmt.v1.PlanRemovalResponse.to:type_name -> google.protobuf.Timestamp
+	84,  // 132: dmt.v1.PlanRemovalResponse.lost:type_name -> dmt.v1.LostResolution
+	89,  // 133: dmt.v1.PlanRemovalResponse.released:type_name -> dmt.v1.ReleasedSeries
+	92,  // 134: dmt.v1.QuarantinesResponse.quarantines:type_name -> dmt.v1.QuarantineInfo
+	209, // 135: dmt.v1.QuarantinesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	208, // 136: dmt.v1.QuarantineInfo.from:type_name -> google.protobuf.Timestamp
+	208, // 137: dmt.v1.QuarantineInfo.to:type_name -> google.protobuf.Timestamp
+	208, // 138: dmt.v1.QuarantineInfo.since:type_name -> google.protobuf.Timestamp
+	208, // 139: dmt.v1.QuarantineInfo.ended:type_name -> google.protobuf.Timestamp
+	208, // 140: dmt.v1.OutliersResponse.from:type_name -> google.protobuf.Timestamp
+	208, // 141: dmt.v1.OutliersResponse.to:type_name -> google.protobuf.Timestamp
+	208, // 142: dmt.v1.OutliersResponse.asked_from:type_name -> google.protobuf.Timestamp
+	208, // 143: dmt.v1.OutliersResponse.asked_to:type_name -> google.protobuf.Timestamp
+	67,  // 144: dmt.v1.OutliersResponse.median:type_name -> dmt.v1.QuantileEstimate
+	96,  // 145: dmt.v1.OutliersResponse.node_median:type_name -> dmt.v1.Interval
+	96,  // 146: dmt.v1.OutliersResponse.mad:type_name -> dmt.v1.Interval
+	95,  // 147: dmt.v1.OutliersResponse.outliers:type_name -> dmt.v1.Outlier
+	59,  // 148: dmt.v1.OutliersResponse.resolutions:type_name -> dmt.v1.Resolutions
+	48,  // 149: dmt.v1.OutliersResponse.unmatched:type_name -> dmt.v1.NodeMatches
+	209, // 150: dmt.v1.OutliersResponse.warnings:type_name -> google.protobuf.ListValue
+	209, // 151: dmt.v1.OutliersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	208, // 152: dmt.v1.OutliersResponse.expired_before:type_name -> google.protobuf.Timestamp
+	209, // 153: dmt.v1.OutliersResponse.all_units:type_name -> google.protobuf.ListValue
+	182, // 154: dmt.v1.OutliersResponse.hint:type_name -> dmt.v1.Hint
+	67,  // 155: dmt.v1.Outlier.median:type_name -> dmt.v1.QuantileEstimate
+	67,  // 156: dmt.v1.Outlier.without:type_name -> dmt.v1.QuantileEstimate
+	96,  // 157: dmt.v1.Outlier.shift:type_name -> dmt.v1.Interval
+	210, // 158: dmt.v1.Outlier.mads:type_name -> google.protobuf.Value
+	210, // 159: dmt.v1.Interval.value:type_name -> google.protobuf.Value
+	210, // 160: dmt.v1.Interval.lower:type_name -> google.protobuf.Value
+	210, // 161: dmt.v1.Interval.upper:type_name -> google.protobuf.Value
+	100, // 162: dmt.v1.ExplainResponse.causes:type_name -> dmt.v1.Cause
+	99,  // 163: dmt.v1.ExplainResponse.base:type_name -> dmt.v1.ComparedWindow
+	99,  // 164: dmt.v1.ExplainResponse.current:type_name -> dmt.v1.ComparedWindow
+	104, // 165: dmt.v1.ExplainResponse.all:type_name -> dmt.v1.Comparison
+	104, // 166: dmt.v1.ExplainResponse.remainder:type_name -> dmt.v1.Comparison
+	209, // 167: dmt.v1.ExplainResponse.warnings:type_name -> google.protobuf.ListValue
+	209, // 168: dmt.v1.ExplainResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	101, // 169: dmt.v1.ExplainResponse.movers:type_name -> dmt.v1.Mover
+	103, // 170: dmt.v1.ExplainResponse.other_quantiles:type_name -> dmt.v1.QuantileChange
+	209, // 171: dmt.v1.ExplainResponse.all_units:type_name -> google.protobuf.ListValue
+	102, // 172: dmt.v1.ExplainResponse.replacement:type_name -> dmt.v1.Replacement
+	182, // 173: dmt.v1.ExplainResponse.hint:type_name -> dmt.v1.Hint
+	208, // 174: dmt.v1.ComparedWindow.from:type_name -> google.protobuf.Timestamp
+	208, // 175: dmt.v1.ComparedWindow.to:type_name -> google.protobuf.Timestamp
+	208, // 176: dmt.v1.ComparedWindow.asked_from:type_name -> google.protobuf.Timestamp
+	208, // 177: dmt.v1.ComparedWindow.asked_to:type_name -> google.protobuf.Timestamp
+	48,  // 178: dmt.v1.ComparedWindow.unmatched:type_name -> dmt.v1.NodeMatches
+	208, // 179: dmt.v1.ComparedWindow.expired_before:type_name -> google.protobuf.Timestamp
+	200, // 180: dmt.v1.Cause.labels:type_name -> dmt.v1.Cause.LabelsEntry
+	201, // 181: dmt.v1.Cause.aliases:type_name -> dmt.v1.Cause.AliasesEntry
+	104, // 182: dmt.v1.Cause.selected:type_name -> dmt.v1.Comparison
+	104, // 183: dmt.v1.Cause.others:type_name -> dmt.v1.Comparison
+	202, // 184: dmt.v1.Mover.labels:type_name -> dmt.v1.Mover.LabelsEntry
+	203, // 185: dmt.v1.Mover.aliases:type_name -> dmt.v1.Mover.AliasesEntry
+	104, // 186: dmt.v1.Mover.selected:type_name -> dmt.v1.Comparison
+	104, // 187: dmt.v1.Replacement.old:type_name -> dmt.v1.Comparison
+	104, // 188: dmt.v1.Replacement.new:type_name -> dmt.v1.Comparison
+	104, // 189: dmt.v1.QuantileChange.all:type_name -> dmt.v1.Comparison
+	105, // 190: dmt.v1.Comparison.base:type_name -> dmt.v1.Portion
+	105, // 191: dmt.v1.Comparison.current:type_name -> dmt.v1.Portion
+	67,  // 192: dmt.v1.Portion.quantile:type_name -> dmt.v1.QuantileEstimate
+	208, // 193: dmt.v1.StatusResponse.clock:type_name -> google.protobuf.Timestamp
+	117, // 194: dmt.v1.StatusResponse.tiers:type_name -> dmt.v1.Tier
+	118, // 195: dmt.v1.StatusResponse.members:type_name -> dmt.v1.Member
+	115, // 196: dmt.v1.StatusResponse.held_back:type_name -> dmt.v1.HeldBack
+	116, // 197: dmt.v1.StatusResponse.limits:type_name -> dmt.v1.Limit
+	114, // 198: dmt.v1.StatusResponse.alarm_details:type_name -> dmt.v1.AlarmDetail
+	208, // 199: dmt.v1.StatusResponse.certificate_ends:type_name -> google.protobuf.Timestamp
+	113, // 200: dmt.v1.StatusResponse.log_holds:type_name -> dmt.v1.LogHold
+	108, // 201: dmt.v1.StatusResponse.gateway:type_name -> dmt.v1.GatewayStatus
+	208, // 202: dmt.v1.StatusResponse.wall_clock:type_name -> google.protobuf.Timestamp
+	109, // 203: dmt.v1.GatewayStatus.clusters:type_name -> dmt.v1.ClusterStatus
+	107, // 204: dmt.v1.ClusterStatus.status:type_name -> dmt.v1.StatusResponse
+	112, // 205: dmt.v1.SharedSeriesResponse.series:type_name -> dmt.v1.SharedSeries
+	208, // 206: dmt.v1.SharedSeriesResponse.since:type_name -> google.protobuf.Timestamp
+	204, // 207: dmt.v1.Member.format_versions:type_name -> dmt.v1.Member.FormatVersionsEntry
+	118, // 208: dmt.v1.JoinResponse.members:type_name -> dmt.v1.Member
+	127, // 209: dmt.v1.TokensResponse.tokens:type_name -> dmt.v1.Token
+	208, // 210: dmt.v1.Token.created:type_name -> google.protobuf.Timestamp
+	208, // 211: dmt.v1.Token.expires:type_name -> google.protobuf.Timestamp
+	208, // 212: dmt.v1.Token.old_secret_expires:type_name -> google.protobuf.Timestamp
+	127, // 213: dmt.v1.SetTokenRequest.token:type_name -> dmt.v1.Token
+	133, // 214: dmt.v1.PeerExportResponse.refusals:type_name -> dmt.v1.PeerRefusal
+	144, // 215: dmt.v1.RetentionResponse.tiers:type_name -> dmt.v1.KeptTier
+	139, // 216: dmt.v1.RetentionRulesRequest.preview:type_name -> dmt.v1.RetentionRule
+	139, // 217: dmt.v1.SetRetentionRuleRequest.rule:type_name -> dmt.v1.RetentionRule
+	139, // 218: dmt.v1.RetentionRulesResponse.rules:type_name -> dmt.v1.RetentionRule
+	143, // 219: dmt.v1.RetentionRulesResponse.names:type_name -> dmt.v1.NameRetention
+	208, // 220: dmt.v1.NameRetention.kept_from:type_name -> google.protobuf.Timestamp
+	208, // 221: dmt.v1.KeptTier.node_from:type_name -> google.protobuf.Timestamp
+	208, // 222: dmt.v1.KeptTier.fleet_from:type_name -> google.protobuf.Timestamp
+	208, // 223: dmt.v1.KeptTier.was_node_from:type_name -> google.protobuf.Timestamp
+	208, // 224: dmt.v1.KeptTier.was_fleet_from:type_name -> google.protobuf.Timestamp
+	208, // 225: dmt.v1.ClockResponse.clock:type_name -> google.protobuf.Timestamp
+	208, // 226: dmt.v1.ClockResponse.expiry_clock:type_name -> google.protobuf.Timestamp
+	208, // 227: dmt.v1.ClockResponse.members_clock:type_name -> google.protobuf.Timestamp
+	118, // 228: dmt.v1.ClockResponse.members:type_name -> dmt.v1.Member
+	153, // 229: dmt.v1.VerificationResponse.members:type_name -> dmt.v1.MemberVerification
+	154, // 230: dmt.v1.MemberVerification.damaged:type_name -> dmt.v1.DamagedRecord
+	156, // 231: dmt.v1.CompactResponse.log:type_name -> dmt.v1.CompactResponse
+	157, // 232: dmt.v1.CompactResponse.erasure:type_name -> dmt.v1.Erasure
+	157, // 233: dmt.v1.EraseNamesResponse.erasure:type_name -> dmt.v1.Erasure
+	162, // 234: dmt.v1.BackupResponse.head:type_name -> dmt.v1.BackupHead
+	163, // 235: dmt.v1.BackupResponse.end:type_name -> dmt.v1.BackupEnd
+	208, // 236: dmt.v1.BackupHead.clock:type_name -> google.protobuf.Timestamp
+	167, // 237: dmt.v1.UsageResponse.names:type_name -> dmt.v1.NameUsage
+	168, // 238: dmt.v1.UsageResponse.member:type_name -> dmt.v1.MemberUsage
+	166, // 239: dmt.v1.UsageResponse.limits:type_name -> dmt.v1.LimitUsage
+	208, // 240: dmt.v1.StoredFile.clock:type_name -> google.protobuf.Timestamp
+	117, // 241: dmt.v1.StoredFile.tiers:type_name -> dmt.v1.Tier
+	75,  // 242: dmt.v1.StoredFile.metrics:type_name -> dmt.v1.MetricInfo
+	208, // 243: dmt.v1.StoredSketch.from:type_name -> google.protobuf.Timestamp
+	208, // 244: dmt.v1.StoredSketch.to:type_name -> google.protobuf.Timestamp
+	210, // 245: dmt.v1.StoredSketch.min:type_name -> google.protobuf.Value
+	210, // 246: dmt.v1.StoredSketch.max:type_name -> google.protobuf.Value
+	171, // 247: dmt.v1.StoredSketch.bins:type_name -> dmt.v1.StoredBin
+	58,  // 248: dmt.v1.StoredSketch.extremes:type_name -> dmt.v1.Extremes
+	59,  // 249: dmt.v1.StoredSketch.resolutions:type_name -> dmt.v1.Resolutions
+	210, // 250: dmt.v1.StoredBin.lower:type_name -> google.protobuf.Value
+	210, // 251: dmt.v1.StoredBin.upper:type_name -> google.protobuf.Value
+	176, // 252: dmt.v1.HelloRequest.committed:type_name -> dmt.v1.EntryMark
+	175, // 253: dmt.v1.HelloRequest.later_epochs:type_name -> dmt.v1.LaterEpoch
+	176, // 254: dmt.v1.HelloResponse.committed:type_name -> dmt.v1.EntryMark
+	175, // 255: dmt.v1.HelloResponse.later_epochs:type_name -> dmt.v1.LaterEpoch
+	205, // 256: dmt.v1.HeartbeatResponse.format_versions:type_name -> dmt.v1.HeartbeatResponse.FormatVersionsEntry
+	176, // 257: dmt.v1.HeartbeatResponse.committed:type_name -> dmt.v1.EntryMark
+	114, // 258: dmt.v1.HeartbeatResponse.alarms:type_name -> dmt.v1.AlarmDetail
+	176, // 259: dmt.v1.ReadIndexResponse.committed:type_name -> dmt.v1.EntryMark
+	182, // 260: dmt.v1.ErrorDetail.hint:type_name -> dmt.v1.Hint
+	183, // 261: dmt.v1.Hint.omitted:type_name -> dmt.v1.HintCondition
+	186, // 262: dmt.v1.SendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	188, // 263: dmt.v1.SendersResponse.members:type_name -> dmt.v1.SendersMember
+	209, // 264: dmt.v1.SendersResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	208, // 265: dmt.v1.SenderOutcome.last:type_name -> google.protobuf.Timestamp
+	187, // 266: dmt.v1.SenderOutcome.nodes:type_name -> dmt.v1.NodeOutcome
+	208, // 267: dmt.v1.NodeOutcome.last:type_name -> google.protobuf.Timestamp
+	208, // 268: dmt.v1.SendersMember.since:type_name -> google.protobuf.Timestamp
+	206, // 269: dmt.v1.PeerStreamUsageResponse.streams_by_name:type_name -> dmt.v1.PeerStreamUsageResponse.StreamsByNameEntry
+	166, // 270: dmt.v1.PeerStreamUsageResponse.limit:type_name -> dmt.v1.LimitUsage
+	184, // 271: dmt.v1.PeerSendersRequest.search:type_name -> dmt.v1.SendersRequest
+	186, // 272: dmt.v1.PeerSendersResponse.outcomes:type_name -> dmt.v1.SenderOutcome
+	208, // 273: dmt.v1.PeerSendersResponse.since:type_name -> google.protobuf.Timestamp
+	197, // 274: dmt.v1.ChangesResponse.changes:type_name -> dmt.v1.MetricChange
+	208, // 275: dmt.v1.ChangesResponse.from:type_name -> google.protobuf.Timestamp
+	208, // 276: dmt.v1.ChangesResponse.to:type_name -> google.protobuf.Timestamp
+	209, // 277: dmt.v1.ChangesResponse.warnings:type_name -> google.protobuf.ListValue
+	209, // 278: dmt.v1.ChangesResponse.missing_clusters:type_name -> google.protobuf.ListValue
+	209, // 279: dmt.v1.ChangesResponse.group_by:type_name -> google.protobuf.ListValue
+	195, // 280: dmt.v1.ChangesResponse.disruptions:type_name -> dmt.v1.Disruption
+	209, // 281: dmt.v1.ChangesResponse.failed:type_name -> google.protobuf.ListValue
+	208, // 282: dmt.v1.Disruption.since:type_name -> google.protobuf.Timestamp
+	196, // 283: dmt.v1.Disruption.before:type_name -> dmt.v1.Requests
+	196, // 284: dmt.v1.Disruption.after:type_name -> dmt.v1.Requests
+	207, // 285: dmt.v1.Disruption.failed_labels:type_name -> dmt.v1.Disruption.FailedLabelsEntry
+	208, // 286: dmt.v1.Requests.from:type_name -> google.protobuf.Timestamp
+	208, // 287: dmt.v1.Requests.to:type_name -> google.protobuf.Timestamp
+	208, // 288: dmt.v1.MetricChange.since:type_name -> google.protobuf.Timestamp
+	198, // 289: dmt.v1.MetricChange.before:type_name -> dmt.v1.Period
+	198, // 290: dmt.v1.MetricChange.after:type_name -> dmt.v1.Period
+	100, // 291: dmt.v1.MetricChange.causes:type_name -> dmt.v1.Cause
+	101, // 292: dmt.v1.MetricChange.movers:type_name -> dmt.v1.Mover
+	208, // 293: dmt.v1.Period.from:type_name -> google.protobuf.Timestamp
+	208, // 294: dmt.v1.Period.to:type_name -> google.protobuf.Timestamp
+	67,  // 295: dmt.v1.Period.median:type_name -> dmt.v1.QuantileEstimate
+	67,  // 296: dmt.v1.Period.p99:type_name -> dmt.v1.QuantileEstimate
+	1,   // 297: dmt.v1.Tracker.Ingest:input_type -> dmt.v1.IngestRequest
+	21,  // 298: dmt.v1.Tracker.AddValues:input_type -> dmt.v1.AddValuesRequest
+	44,  // 299: dmt.v1.Tracker.Query:input_type -> dmt.v1.QueryRequest
+	44,  // 300: dmt.v1.Tracker.QueryStream:input_type -> dmt.v1.QueryRequest
+	68,  // 301: dmt.v1.Tracker.Watch:input_type -> dmt.v1.WatchRequest
+	70,  // 302: dmt.v1.Tracker.Metrics:input_type -> dmt.v1.MetricsRequest
+	76,  // 303: dmt.v1.Tracker.Nodes:input_type -> dmt.v1.NodesRequest
+	76,  // 304: dmt.v1.Tracker.NodesStream:input_type -> dmt.v1.NodesRequest
+	79,  // 305: dmt.v1.Tracker.Sketches:input_type -> dmt.v1.SketchesRequest
+	82,  // 306: dmt.v1.Tracker.Delete:input_type -> dmt.v1.DeleteRequest
+	85,  // 307: dmt.v1.Tracker.Quarantine:input_type -> dmt.v1.QuarantineRequest
+	50,  // 308: dmt.v1.Tracker.MatchNodes:input_type -> dmt.v1.MatchNodesRequest
+	87,  // 309: dmt.v1.Tracker.PlanRemoval:input_type -> dmt.v1.PlanRemovalRequest
+	90,  // 310: dmt.v1.Tracker.Quarantines:input_type -> dmt.v1.QuarantinesRequest
+	184, // 311: dmt.v1.Tracker.Senders:input_type -> dmt.v1.SendersRequest
+	14,  // 312: dmt.v1.Tracker.Settled:input_type -> dmt.v1.SettledRequest
+	23,  // 313: dmt.v1.Tracker.ReadLoads:input_type -> dmt.v1.ReadLoadsRequest
+	25,  // 314: dmt.v1.Tracker.WriteLoads:input_type -> dmt.v1.WriteLoadsRequest
+	17,  // 315: dmt.v1.Tracker.HandInStreams:input_type -> dmt.v1.HandInStreamsRequest
+	32,  // 316: dmt.v1.Tracker.PlanImport:input_type -> dmt.v1.PlanImportRequest
+	39,  // 317: dmt.v1.Tracker.Import:input_type -> dmt.v1.ImportRequest
+	93,  // 318: dmt.v1.Tracker.Outliers:input_type -> dmt.v1.OutliersRequest
+	97,  // 319: dmt.v1.Tracker.Explain:input_type -> dmt.v1.ExplainRequest
+	193, // 320: dmt.v1.Tracker.Changes:input_type -> dmt.v1.ChangesRequest
+	106, // 321: dmt.v1.Tracker.Status:input_type -> dmt.v1.StatusRequest
+	119, // 322: dmt.v1.Tracker.Join:input_type -> dmt.v1.JoinRequest
+	121, // 323: dmt.v1.Tracker.Remove:input_type -> dmt.v1.RemoveRequest
+	123, // 324: dmt.v1.Tracker.Transfer:input_type -> dmt.v1.TransferRequest
+	136, // 325: dmt.v1.Tracker.Retention:input_type -> dmt.v1.RetentionRequest
+	137, // 326: dmt.v1.Tracker.SetRetention:input_type -> dmt.v1.SetRetentionRequest
+	140, // 327: dmt.v1.Tracker.RetentionRules:input_type -> dmt.v1.RetentionRulesRequest
+	141, // 328: dmt.v1.Tracker.SetRetentionRule:input_type -> dmt.v1.SetRetentionRuleRequest
+	145, // 329: dmt.v1.Tracker.Clock:input_type -> dmt.v1.ClockRequest
+	147, // 330: dmt.v1.Tracker.AcceptClock:input_type -> dmt.v1.AcceptClockRequest
+	148, // 331: dmt.v1.Tracker.SetClock:input_type -> dmt.v1.SetClockRequest
+	125, // 332: dmt.v1.Tracker.Tokens:input_type -> dmt.v1.TokensRequest
+	128, // 333: dmt.v1.Tracker.SetToken:input_type -> dmt.v1.SetTokenRequest
+	129, // 334: dmt.v1.Tracker.RevokeToken:input_type -> dmt.v1.RevokeTokenRequest
+	149, // 335: dmt.v1.Tracker.Verify:input_type -> dmt.v1.VerifyRequest
+	151, // 336: dmt.v1.Tracker.Verification:input_type -> dmt.v1.VerificationRequest
+	110, // 337: dmt.v1.Tracker.SharedSeries:input_type -> dmt.v1.SharedSeriesRequest
+	164, // 338: dmt.v1.Tracker.Usage:input_type -> dmt.v1.UsageRequest
+	155, // 339: dmt.v1.Tracker.Compact:input_type -> dmt.v1.CompactRequest
+	160, // 340: dmt.v1.Tracker.Backup:input_type -> dmt.v1.BackupRequest
+	173, // 341: dmt.v1.Peer.Hello:input_type -> dmt.v1.HelloRequest
+	177, // 342: dmt.v1.Peer.Heartbeat:input_type -> dmt.v1.HeartbeatRequest
+	179, // 343: dmt.v1.Peer.ReadIndex:input_type -> dmt.v1.ReadIndexRequest
+	4,   // 344: dmt.v1.Peer.Ingest:input_type -> dmt.v1.PeerIngestRequest
+	172, // 345: dmt.v1.Peer.Verification:input_type -> dmt.v1.PeerVerificationRequest
+	131, // 346: dmt.v1.Peer.Export:input_type -> dmt.v1.PeerExportRequest
+	134, // 347: dmt.v1.Peer.ResetToken:input_type -> dmt.v1.PeerResetTokenRequest
+	191, // 348: dmt.v1.Peer.Senders:input_type -> dmt.v1.PeerSendersRequest
+	189, // 349: dmt.v1.Peer.StreamUsage:input_type -> dmt.v1.PeerStreamUsageRequest
+	42,  // 350: dmt.v1.Peer.ImportLoad:input_type -> dmt.v1.ImportLoadRequest
+	158, // 351: dmt.v1.Peer.EraseNames:input_type -> dmt.v1.EraseNamesRequest
+	11,  // 352: dmt.v1.Tracker.Ingest:output_type -> dmt.v1.IngestResponse
+	22,  // 353: dmt.v1.Tracker.AddValues:output_type -> dmt.v1.AddValuesResponse
+	46,  // 354: dmt.v1.Tracker.Query:output_type -> dmt.v1.QueryResponse
+	52,  // 355: dmt.v1.Tracker.QueryStream:output_type -> dmt.v1.QueryStreamResponse
+	69,  // 356: dmt.v1.Tracker.Watch:output_type -> dmt.v1.WatchResponse
+	71,  // 357: dmt.v1.Tracker.Metrics:output_type -> dmt.v1.MetricsResponse
+	77,  // 358: dmt.v1.Tracker.Nodes:output_type -> dmt.v1.NodesResponse
+	77,  // 359: dmt.v1.Tracker.NodesStream:output_type -> dmt.v1.NodesResponse
+	80,  // 360: dmt.v1.Tracker.Sketches:output_type -> dmt.v1.SketchesResponse
+	83,  // 361: dmt.v1.Tracker.Delete:output_type -> dmt.v1.DeleteResponse
+	86,  // 362: dmt.v1.Tracker.Quarantine:output_type -> dmt.v1.QuarantineResponse
+	51,  // 363: dmt.v1.Tracker.MatchNodes:output_type -> dmt.v1.MatchNodesResponse
+	88,  // 364: dmt.v1.Tracker.PlanRemoval:output_type -> dmt.v1.PlanRemovalResponse
+	91,  // 365: dmt.v1.Tracker.Quarantines:output_type -> dmt.v1.QuarantinesResponse
+	185, // 366: dmt.v1.Tracker.Senders:output_type -> dmt.v1.SendersResponse
+	15,  // 367: dmt.v1.Tracker.Settled:output_type -> dmt.v1.SettledResponse
+	24,  // 368: dmt.v1.Tracker.ReadLoads:output_type -> dmt.v1.ReadLoadsResponse
+	26,  // 369: dmt.v1.Tracker.WriteLoads:output_type -> dmt.v1.WriteLoadsResponse
+	19,  // 370: dmt.v1.Tracker.HandInStreams:output_type -> dmt.v1.HandInStreamsResponse
+	38,  // 371: dmt.v1.Tracker.PlanImport:output_type -> dmt.v1.PlanImportResponse
+	40,  // 372: dmt.v1.Tracker.Import:output_type -> dmt.v1.ImportResponse
+	94,  // 373: dmt.v1.Tracker.Outliers:output_type -> dmt.v1.OutliersResponse
+	98,  // 374: dmt.v1.Tracker.Explain:output_type -> dmt.v1.ExplainResponse
+	194, // 375: dmt.v1.Tracker.Changes:output_type -> dmt.v1.ChangesResponse
+	107, // 376: dmt.v1.Tracker.Status:output_type -> dmt.v1.StatusResponse
+	120, // 377: dmt.v1.Tracker.Join:output_type -> dmt.v1.JoinResponse
+	122, // 378: dmt.v1.Tracker.Remove:output_type -> dmt.v1.RemoveResponse
+	124, // 379: dmt.v1.Tracker.Transfer:output_type -> dmt.v1.TransferResponse
+	138, // 380: dmt.v1.Tracker.Retention:output_type -> dmt.v1.RetentionResponse
+	138, // 381: dmt.v1.Tracker.SetRetention:output_type -> dmt.v1.RetentionResponse
+	142, // 382: dmt.v1.Tracker.RetentionRules:output_type -> dmt.v1.RetentionRulesResponse
+	142, // 383: dmt.v1.Tracker.SetRetentionRule:output_type -> dmt.v1.RetentionRulesResponse
+	146, // 384: dmt.v1.Tracker.Clock:output_type -> dmt.v1.ClockResponse
+	146, // 385: dmt.v1.Tracker.AcceptClock:output_type -> dmt.v1.ClockResponse
+	146, // 386: dmt.v1.Tracker.SetClock:output_type -> dmt.v1.ClockResponse
+	126, // 387: dmt.v1.Tracker.Tokens:output_type -> dmt.v1.TokensResponse
+	127, // 388: dmt.v1.Tracker.SetToken:output_type -> dmt.v1.Token
+	130, // 389: dmt.v1.Tracker.RevokeToken:output_type -> dmt.v1.RevokeTokenResponse
+	150, // 390: dmt.v1.Tracker.Verify:output_type -> dmt.v1.VerifyResponse
+	152, // 391: dmt.v1.Tracker.Verification:output_type -> dmt.v1.VerificationResponse
+	111, // 392: dmt.v1.Tracker.SharedSeries:output_type -> dmt.v1.SharedSeriesResponse
+	165, // 393: dmt.v1.Tracker.Usage:output_type -> dmt.v1.UsageResponse
+	156, // 394: dmt.v1.Tracker.Compact:output_type -> dmt.v1.CompactResponse
+	161, // 395: dmt.v1.Tracker.Backup:output_type -> dmt.v1.BackupResponse
+	174, // 396: dmt.v1.Peer.Hello:output_type -> dmt.v1.HelloResponse
+	178, // 397: dmt.v1.Peer.Heartbeat:output_type -> dmt.v1.HeartbeatResponse
+	180, // 398: dmt.v1.Peer.ReadIndex:output_type -> dmt.v1.ReadIndexResponse
+	5,   // 399: dmt.v1.Peer.Ingest:output_type -> dmt.v1.PeerIngestResponse
+	153, // 400: dmt.v1.Peer.Verification:output_type -> dmt.v1.MemberVerification
+	132, // 401: dmt.v1.Peer.Export:output_type -> dmt.v1.PeerExportResponse
+	135, // 402: dmt.v1.Peer.ResetToken:output_type -> dmt.v1.PeerResetTokenResponse
+	192, // 403: dmt.v1.Peer.Senders:output_type -> dmt.v1.PeerSendersResponse
+	190, // 404: dmt.v1.Peer.StreamUsage:output_type -> dmt.v1.PeerStreamUsageResponse
+	43,  // 405: dmt.v1.Peer.ImportLoad:output_type -> dmt.v1.ImportLoadResponse
+	159, // 406: dmt.v1.Peer.EraseNames:output_type -> dmt.v1.EraseNamesResponse
+	352, // [352:407] is the sub-list for method output_type
+	297, // [297:352] is the sub-list for method input_type
+	297, // [297:297] is the sub-list for extension type_name
+	297, // [297:297] is the sub-list for extension extendee
+	0,   // [0:297] is the sub-list for field type_name
 }
 
 func init() { file_dmt_v1_tracker_proto_init() }
@@ -18444,66 +19297,66 @@ func file_dmt_v1_tracker_proto_init() {
 	if File_dmt_v1_tracker_proto != nil {
 		return
 	}
-	file_dmt_v1_ledger_proto_init()
 	file_dmt_v1_tracker_proto_msgTypes[10].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[30].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[34].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[36].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[37].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[22].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[39].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[40].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[44].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[47].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[50].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[54].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[55].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[57].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[60].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[61].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[65].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[43].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[45].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[46].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[48].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[49].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[53].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[56].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[59].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[63].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[64].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[66].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[69].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[72].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[73].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[70].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[74].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[75].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[80].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[78].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[81].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[82].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[83].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[85].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[86].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[87].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[88].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[90].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[84].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[89].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[91].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[92].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[94].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[95].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[96].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[97].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[104].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[143].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[146].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[99].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[100].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[105].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[106].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[113].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[152].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[155].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[157].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[158].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[160].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[161].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[164].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[166].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[167].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[168].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[171].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[172].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[174].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[175].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[169].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[170].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[176].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[177].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[180].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[181].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[183].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[184].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[185].OneofWrappers = []any{}
 	file_dmt_v1_tracker_proto_msgTypes[186].OneofWrappers = []any{}
-	file_dmt_v1_tracker_proto_msgTypes[187].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[192].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[193].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[195].OneofWrappers = []any{}
+	file_dmt_v1_tracker_proto_msgTypes[196].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_dmt_v1_tracker_proto_rawDesc), len(file_dmt_v1_tracker_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   198,
+			NumMessages:   207,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
