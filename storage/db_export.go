@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
@@ -45,11 +46,12 @@ func (db *DB) Sketches(ctx context.Context, q window.Query, grid federation.Grid
 }
 
 // EachBucketWithValues visits the buckets that Sketches would return, and the quarantined ones, without reading a
-// sketch. It also reports whether the name has any values, at any time.
+// sketch. It may visit one repeatedly. It also reports whether the name has any values, at any time.
 func (db *DB) EachBucketWithValues(ctx context.Context, q BucketsQuery) (nameHasValues bool, _ error) {
 	limits := db.queryLimits.withoutRowLimit()
 	limits.maxLabelSets = math.MaxInt
 
+	_, began := db.Rulings()
 	for _, isQuarantined := range []bool{false, true} {
 		req := queryRequest{query: window.Query{Metric: window.Metric(q.Name), Span: q.Span, Quarantined: isQuarantined}}
 		err := db.withPlanner(ctx, req, limits, func(p *planner) error { return p.eachBucketWithValues(q) })
@@ -57,6 +59,11 @@ func (db *DB) EachBucketWithValues(ctx context.Context, q BucketsQuery) (nameHas
 			return false, err
 		}
 		nameHasValues = nameHasValues || err == nil
+	}
+
+	// A release between the two views would hide its values from both.
+	if list, _ := db.Rulings(); slices.ContainsFunc(list, func(r Ruling) bool { return max(r.Index, r.Ended) > began }) {
+		return db.EachBucketWithValues(ctx, q)
 	}
 	return nameHasValues, nil
 }

@@ -39,7 +39,7 @@ const (
 	LossOfLiveness      LossKind = "liveness"      // idle series may appear absent
 	LossOfGaps          LossKind = "gaps"          // rates may show a spike after a sender's outage
 	LossOfDeletes       LossKind = "deletes"       // deleted values may return from Prometheus
-	LossOfCheckpoints   LossKind = "checkpoints"   // the next point of each stream is only a baseline
+	LossOfCheckpoints   LossKind = "checkpoints"   // the next point of each stream is only a baseline; the ledger of loads is empty
 	LossOfPending       LossKind = "pending"       // samples of incomplete scrapes are missing
 	LossOfDeduplication LossKind = "deduplication" // some producers and idempotency keys of the span are forgotten
 	LossOfWrites        LossKind = "writes"        // writes that arrived in the span are missing, whatever their timestamps
@@ -399,7 +399,8 @@ func (r *rebuilder) copyProducers() error {
 }
 
 // copyMarks copies the marks if they are intact. Otherwise it keeps the readable layout records, evicts all streams,
-// and sets the watermark after every point that may have been counted.
+// and sets the watermark after every point that may have been counted. It then also drops the whole ledger of loads, because
+// the record of a file must agree with its covers.
 func (r *rebuilder) copyMarks() error {
 	s := &r.newState
 	if r.cluster.Format.separatesLayouts() {

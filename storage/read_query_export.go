@@ -247,9 +247,10 @@ func (p *planner) eachBucketWithValues(q BucketsQuery) error {
 				}
 			}
 
+			bucket := grid.widenIfCoarse(b).Span()
 			for i, word := range wanted.Words() {
 				for word &= found.Word(i); word != 0; word &= word - 1 {
-					visit(indexByNumber[64*i+uint32(bits.TrailingZeros64(word))], grid.widenIfCoarse(b).Span())
+					visit(indexByNumber[64*i+uint32(bits.TrailingZeros64(word))], bucket)
 				}
 			}
 			return nil

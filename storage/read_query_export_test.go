@@ -2,7 +2,9 @@ package storage
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"testing"
 	"time"
@@ -46,15 +48,79 @@ func sameSketches(t failer, db *DB, q window.Query) {
 		t.Fatal(fmt.Sprintf("Sketches(%+v) at %d, %v:\n got %v\nwant %v at %d", q, at, err, got, want, index))
 	}
 
-	// The buckets with values are those of the export, and those of the other side of the quarantine.
-	ids, listed := lists.SortedSet(lists.Map(want, func(r Row) string { return r.Node })), make(map[string]bool)
-	_, err = db.EachBucketWithValues(ctx, BucketsQuery{Name: sel.Name(), Nodes: ids, Span: allTime, VisitorOf: func(m window.Metric) func(int, window.Span) {
-		return func(node int, bucket window.Span) { listed[fmt.Sprint(m, ids[node], bucket)] = true }
-	}})
-	for _, r := range want {
-		if err != nil || !listed[fmt.Sprint(r.Metric, r.Node, r.Bucket.Span())] {
-			t.Fatal(fmt.Sprintf("EachBucketWithValues = %v, %v, want the bucket of %v", listed, err, r))
+	sameBuckets(t, db, sel.Name(), q.Span)
+}
+
+// sameBuckets compares EachBucketWithValues with Sketches on both sides of the quarantine, for all nodes but the first.
+func sameBuckets(t failer, db *DB, name string, span window.Span) {
+	t.Helper()
+	if span.IsAll() {
+		span = allTime
+	}
+
+	var exported []Row
+	isKnown := false
+	for _, isQuarantined := range []bool{false, true} {
+		q := window.Query{Metric: window.Metric(name + "{*}"), Span: span, Quarantined: isQuarantined}
+		_, err := db.Sketches(ctx, q, federation.Grid{}, func(part []Row) error { exported = append(exported, part...); return nil })
+		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
+			t.Fatal(err)
 		}
+		isKnown = isKnown || err == nil
+	}
+
+	ids := lists.SortedSet(lists.Map(exported, func(r Row) string { return r.Node }))
+	if len(ids) > 1 {
+		ids = ids[1:]
+	}
+	ids = append(ids, "an unknown node")
+
+	got, want := make(map[string]bool), make(map[string]bool)
+	for _, r := range exported {
+		if slices.Contains(ids, r.Node) {
+			want[fmt.Sprint(r.Metric, " ", r.Node, " ", r.Bucket.Span())] = true
+		}
+	}
+	hasValues, err := db.EachBucketWithValues(ctx, BucketsQuery{Name: name, Nodes: ids, Span: span, VisitorOf: func(m window.Metric) func(int, window.Span) {
+		return func(node int, bucket window.Span) { got[fmt.Sprint(m, " ", ids[node], " ", bucket)] = true }
+	}})
+	if err != nil || hasValues != isKnown || !maps.Equal(got, want) {
+		t.Fatal(fmt.Sprintf("EachBucketWithValues(%s, %v) = %v, %v:\n got %v\nwant %v, %v", name, span, hasValues, err, got, want, isKnown))
+	}
+}
+
+func TestEachBucketWithValues_SeesArchivedAndQuarantinedSeries(t *testing.T) {
+	db := newErasureDB(t)
+	db.write(`lat{a="x"} a`, `lat{a="x"} b`, `lat{a="y"} c`, "lat d", "other b")
+	db.quarantine(false, "lat{*}", "c")
+	sameBuckets(t, db.DB, "lat", allTime)
+
+	db.nowSecs += 3 * int64(window.Day)
+	db.write("other e")
+	db.archiveAll()
+	sameBuckets(t, db.DB, "lat", allTime)
+
+	db.delete(`lat{a="x"}`, "b")
+	sameBuckets(t, db.DB, "lat", allTime)
+	sameBuckets(t, db.DB, "unknown", allTime)
+}
+
+func TestEachBucketWithValues_SeesValuesThatAreReleasedMeanwhile(t *testing.T) {
+	db := newErasureDB(t)
+	db.write("lat a", "lat b")
+	db.quarantine(false, "lat{*}", "b")
+
+	// The release comes once the view of the visible values is open.
+	db.testHookOpenView = func() {
+		db.testHookOpenView = nil
+		db.apply(&Entry{Kind: KindQuarantine, Quarantine: &Quarantine{Deletion: Deletion{Metric: "lat{*}", Span: allTime}, Release: true}})
+	}
+	isSeen := false
+	_, err := db.EachBucketWithValues(ctx, BucketsQuery{Name: "lat", Nodes: []string{"b"}, Span: allTime, VisitorOf: func(window.Metric) func(int, window.Span) {
+		return func(int, window.Span) { isSeen = true }
+	}})
+	if err != nil || !isSeen {
+		t.Errorf("EachBucketWithValues = %v, and visits the bucket: %v, want true", err, isSeen)
 	}
 }
 
@@ -78,6 +144,7 @@ func TestSketches_CoarseTimes(t *testing.T) {
 	}
 	f("m", window.Hour, window.TenSeconds) // the window is widened to the hour
 	f("other", window.TenSeconds)
+	sameBuckets(t, db, "m", window.Span{From: 9000, To: 9001})
 }
 
 func TestSketches_SendsKeepAliveWhileMetricsHaveNoRows(t *testing.T) {

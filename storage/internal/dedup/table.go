@@ -8,8 +8,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"iter"
-	"maps"
 	"math"
 	"slices"
 	"sort"
@@ -233,10 +231,6 @@ func (t *Table) CountMissing(id ProducerID, last uint64, clockMs int64) uint64 {
 	}
 	return last
 }
-
-// IDs returns the IDs of all producers, including expired ones, and their number. As with a map, the table
-// may change between two steps of the iteration.
-func (t *Table) IDs() (iter.Seq[ProducerID], int) { return maps.Keys(t.producers), len(t.producers) }
 
 // Each calls fn for the producers that have not expired at clockMs, in no order.
 func (t *Table) Each(clockMs int64, fn func(ProducerID, ProducerState)) {
