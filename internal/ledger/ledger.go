@@ -9,19 +9,27 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/erasure"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
-// MaxNodes limits the nodes of a request. With fewer, a wide file needs more round trips, and with more, each takes more
-// memory.
-const MaxNodes = 2048
+const (
+	// MaxNodes limits the nodes of a request. With fewer, a wide file needs more round trips, and with more, each takes more
+	// memory.
+	MaxNodes = 2048
 
-// AtomicNodes is the number of nodes whose covers always fit into one log entry.
-const AtomicNodes = 128
+	// AtomicNodes is the number of nodes whose covers always fit into one log entry.
+	AtomicNodes = 128
 
-// MaxLabels limits the labels of a cover, so that those of a node fit into its record.
-const MaxLabels = 16
+	// MaxLabels limits the labels of a cover, so that those of a node fit into its record.
+	MaxLabels = 16
+
+	// MaxRuns limits the runs of buckets that are listed for a node. With fewer, more of the time between them counts as covered.
+	// With twice as many, a request that records them for MaxNodes would exceed api.MaxElements.
+	MaxRuns = 32
+)
 
 // These bound the covers of a node. With more, each load logs more bytes. With fewer, a gap between files is closed sooner.
 const (
@@ -67,7 +75,20 @@ func Common(a, b []uint64) []uint64 {
 // SpanOf returns the time of a cover.
 func SpanOf(c *dmtv1.Cover) window.Span { return window.Span{From: c.GetFrom(), To: c.GetTo()} }
 
-// Complete returns a cover of a WriteLoadsRequest with the fields that it takes from common.
+// ListRuns returns covers of other values for a set of buckets, at most MaxRuns.
+func ListRuns(runs spanset.Set) []*dmtv1.Cover {
+	asCover := func(run window.Span) *dmtv1.Cover { return &dmtv1.Cover{From: run.From, To: run.To, IsOther: true} }
+	covers := joinClosest(lists.Map(runs, asCover), MaxRuns)
+	for _, c := range covers {
+		c.IsSparse = false // the caller knows no more of its gaps
+	}
+	return covers
+}
+
+// TimeOf returns the time of some covers.
+func TimeOf(covers []*dmtv1.Cover) spanset.Set { return spanset.AddAll(nil, lists.Map(covers, SpanOf)) }
+
+// Complete returns a cover of a WriteLoadsRequest with the fields that it takes from common, which may be nil.
 func Complete(c, common *dmtv1.Cover) *dmtv1.Cover {
 	if c.GetIsOther() {
 		return &dmtv1.Cover{
@@ -76,7 +97,8 @@ func Complete(c, common *dmtv1.Cover) *dmtv1.Cover {
 		}
 	}
 
-	whole := proto.CloneOf(common)
+	whole := new(dmtv1.Cover)
+	proto.Merge(whole, common)
 	whole.From, whole.To = c.GetFrom(), c.GetTo()
 	whole.First, whole.Last = c.GetFirst(), c.GetLast()
 	return whole
@@ -106,7 +128,7 @@ func Add(covers []*dmtv1.Cover, c *dmtv1.Cover, nodeCount int) []*dmtv1.Cover {
 	alike = append(alike, c)
 	if limit := min(maxCovers, max(minCovers, coversPerLoad/max(1, nodeCount))); len(alike) > limit {
 		spared := len(alike) - sparedCovers
-		alike = slices.Concat(JoinClosest(alike[:spared], limit-sparedCovers), alike[spared:])
+		alike = slices.Concat(joinClosest(alike[:spared], limit-sparedCovers), alike[spared:])
 	}
 
 	covers = append(rest, alike...)
@@ -120,8 +142,8 @@ func isAlike(a, b *dmtv1.Cover) bool {
 	return a.GetIsOther() == b.GetIsOther() && slices.Equal(a.GetLabels(), b.GetLabels())
 }
 
-// JoinClosest returns at most limit covers in the order of time, by closing the shortest gaps. It reorders covers.
-func JoinClosest(covers []*dmtv1.Cover, limit int) (joined []*dmtv1.Cover) {
+// joinClosest returns at most limit covers in the order of time, by closing the shortest gaps. It reorders covers.
+func joinClosest(covers []*dmtv1.Cover, limit int) (joined []*dmtv1.Cover) {
 	slices.SortStableFunc(covers, func(a, b *dmtv1.Cover) int { return cmp.Compare(a.GetFrom(), b.GetFrom()) })
 	if len(covers) <= limit {
 		return covers
@@ -167,6 +189,11 @@ func join(a, b *dmtv1.Cover) *dmtv1.Cover {
 	c.IsSparse = c.GetFile() == 0 || c.GetSerialsBefore() > 0
 	if a.GetLabelNames() == b.GetLabelNames() {
 		c.LabelNames = a.GetLabelNames()
+	}
+
+	// With fewer labels, an edge would also match the same lines in another series.
+	if !isAlike(a, b) {
+		return c
 	}
 
 	// A second in which both have rows has no edge.

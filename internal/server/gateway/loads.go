@@ -9,6 +9,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/api/dmt/v1/dmtv1connect"
+	"github.com/distributed-median-tracker/dmt/internal/ledger"
 )
 
 // WriteLoads forwards a change of the ledger of loads.
@@ -49,7 +50,8 @@ func (g *Clusters) ReadLoads(ctx context.Context, req *dmtv1.ReadLoadsRequest) (
 			res.MissingClusters = append(res.MissingClusters, fmt.Sprintf("%s (%v)", g.all[i].name, o.err))
 		}
 		for k := range min(len(res.GetNodes()), len(o.res.GetNodes())) {
-			res.Nodes[k].Others = append(res.Nodes[k].Others, o.res.GetNodes()[k].GetOthers()...)
+			// The caller records these runs, so their limit holds for all clusters together.
+			res.Nodes[k].Others = ledger.ListRuns(ledger.TimeOf(append(res.Nodes[k].Others, o.res.GetNodes()[k].GetOthers()...)))
 		}
 	}
 	return res, nil

@@ -26,8 +26,8 @@ const (
 	// maxRecords limits the records of a request, each of which may have 64 KiB.
 	maxRecords = 64
 
-	// maxRuns limits the runs of buckets that are listed for a node. With fewer, more of the time between them counts as covered.
-	maxRuns = 32
+	// maxOpenRuns bounds the runs of a node during a read. With fewer, gaps are closed that the result could have kept.
+	maxOpenRuns = 1024
 )
 
 func recordKey(name string, id uint64) storage.MarkKey {
@@ -36,17 +36,14 @@ func recordKey(name string, id uint64) storage.MarkKey {
 
 func nodeKey(name, node string) storage.MarkKey { return storage.LedgerKey(name + " node " + node) }
 
-// checkRequest returns an error unless the caller may write some nodes of a name, and the request is within its limits.
-func checkRequest(ctx context.Context, name string, nodes []string, recordCount int) error {
+// checkRequest returns an error unless the caller may write some nodes of a name, and the lists of the request are valid.
+func checkRequest(ctx context.Context, name string, nodes []string, recordIDs, labels []uint64) error {
 	metric, err := window.ParseMetric(name)
-	switch {
-	case err != nil:
+	if err != nil {
 		return window.InField(err, "name")
-	case metric.Name() != name:
+	}
+	if metric.Name() != name {
 		return &window.InputError{Field: "name", Reason: window.ReasonConflict, Message: "must have no labels"}
-	case len(nodes) > ledger.MaxNodes || recordCount > maxRecords:
-		message := fmt.Sprintf("at most %d nodes and %d records are accepted", ledger.MaxNodes, maxRecords)
-		return &window.InputError{Field: "nodes", Reason: window.ReasonTooMany, Message: message}
 	}
 
 	caller := auth.CallerOf(ctx)
@@ -58,7 +55,32 @@ func checkRequest(ctx context.Context, name string, nodes []string, recordCount 
 			return err
 		}
 	}
-	return nil
+
+	return cmp.Or(
+		checkSet("nodes", nodes, ledger.MaxNodes), checkSet("records", recordIDs, maxRecords), checkCount("labels", len(labels), ledger.MaxLabels))
+}
+
+func checkCount(field string, count, limit int) error {
+	if count <= limit {
+		return nil
+	}
+	return &window.InputError{Field: field, Reason: window.ReasonTooMany, Limit: fmt.Sprint(limit), Message: fmt.Sprintf("at most %d are accepted", limit)}
+}
+
+// checkSet rejects a repeated key, because its second change would replace the first.
+func checkSet[T cmp.Ordered](field string, keys []T, limit int) error {
+	if len(slices.Compact(slices.Sorted(slices.Values(keys)))) < len(keys) {
+		return &window.InputError{Field: field, Reason: window.ReasonConflict, Message: "must list each only once"}
+	}
+	return checkCount(field, len(keys), limit)
+}
+
+// checkSpan rejects a span that is empty or far outside the valid times. A bucket may reach a little beyond them.
+func checkSpan(span window.Span) error {
+	if 2*window.MinTime <= span.From && span.From < span.To && span.To <= 2*window.MaxTime {
+		return nil
+	}
+	return &window.InputError{Field: "to", Reason: window.ReasonRange, Message: "must be after from, and both must be Unix seconds"}
 }
 
 func (s *Service) checkFormat() error {
@@ -71,10 +93,14 @@ func (s *Service) checkFormat() error {
 
 // Read implements the RPC ReadLoads.
 func (s *Service) Read(ctx context.Context, req *dmtv1.ReadLoadsRequest) (*dmtv1.ReadLoadsResponse, error) {
-	name, span := req.GetName(), window.Span{From: max(req.GetFrom(), window.MinTime), To: min(req.GetTo(), window.MaxTime)}
-	if err := checkRequest(ctx, name, req.GetNodes(), len(req.GetRecordIds())); err != nil {
+	if err := checkRequest(ctx, req.GetName(), req.GetNodes(), req.GetRecordIds(), req.GetLabels()); err != nil {
 		return nil, err
 	}
+	span := window.Span{From: max(req.GetFrom(), window.MinTime), To: min(req.GetTo(), window.MaxTime)}
+	if err := checkSpan(span); err != nil && len(req.GetNodes()) > 0 {
+		return nil, err
+	}
+
 	if err := s.reader.Await(ctx, query.Freshness{Level: window.Linearizable}); err != nil {
 		return nil, err
 	}
@@ -141,9 +167,10 @@ func (s *Service) readLedger(ctx context.Context, req *dmtv1.ReadLoadsRequest, s
 	return err
 }
 
+// parseCovers decodes the record of a node. It drops unknown fields, with which a caller could fill that for good.
 func parseCovers(value []byte) ([]*dmtv1.Cover, error) {
 	var coverage dmtv1.Coverage
-	if err := proto.Unmarshal(value[min(1, len(value)):], &coverage); err != nil {
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(value[min(1, len(value)):], &coverage); err != nil {
 		return nil, fmt.Errorf("decode the covers of a node: %w", err)
 	}
 	return coverage.GetCovers(), nil
@@ -180,10 +207,10 @@ func (s *Service) addBuckets(ctx context.Context, req *dmtv1.ReadLoadsRequest, s
 			}
 
 			if !isAccounted {
-				others[node] = spanset.Add(others[node], bucket)
+				others[node] = addBucket(others[node], bucket)
 			}
 			if isCovered {
-				filled[node] = spanset.Add(filled[node], bucket)
+				filled[node] = addBucket(filled[node], bucket)
 			}
 		}
 	}
@@ -192,16 +219,15 @@ func (s *Service) addBuckets(ctx context.Context, req *dmtv1.ReadLoadsRequest, s
 	}
 
 	for i, n := range res.GetNodes() {
-		n.Others, n.Filled = listRuns(others[i]), listRuns(filled[i])
+		n.Others, n.Filled = ledger.ListRuns(others[i]), ledger.ListRuns(filled[i])
 	}
 	return nil
 }
 
-func listRuns(runs spanset.Set) []*dmtv1.Cover {
-	covers := lists.Map(runs, func(run window.Span) *dmtv1.Cover { return &dmtv1.Cover{From: run.From, To: run.To, IsOther: true} })
-	covers = ledger.JoinClosest(covers, maxRuns)
-	for _, c := range covers {
-		c.IsSparse = false // the caller knows no more of its gaps
+// addBucket adds to a set of bounded size. A sender that skips buckets leaves a run for each of its points.
+func addBucket(runs spanset.Set, bucket window.Span) spanset.Set {
+	if len(runs) >= maxOpenRuns {
+		runs = ledger.TimeOf(ledger.ListRuns(runs))
 	}
-	return covers
+	return spanset.Add(runs, bucket)
 }

@@ -1,6 +1,7 @@
 package loads
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -34,9 +35,12 @@ const (
 	// maxWriteBytes is the size at which a write takes no further node. A larger entry delays other writes for longer.
 	maxWriteBytes = 2 << 20
 
-	// A search for surplus records reads the headers of all marks, so it is rare and removes many.
+	// maxAddedCovers limits the covers that a write adds to a node, each of which may cause a join.
+	maxAddedCovers = 2 * ledger.MaxRuns
+
+	// A search for surplus records reads the headers of all marks, so it is rare and removes many: up to nine million a day.
 	expiryInterval   = 10 * time.Minute
-	removalsPerScan  = 1 << 16
+	scansPerLedger   = 32
 	removalsPerEntry = 4096
 )
 
@@ -48,31 +52,23 @@ type Service struct {
 	maxCount  int
 
 	removing sync.Mutex // held while surplus records are removed
-	stop     context.CancelFunc
-	expiry   sync.WaitGroup
 }
 
-// New returns a Service, which the caller must close.
-func New(node *raftfsm.Node, reader *query.Reader, forwarder *forward.Forwarder, log *slog.Logger) *Service {
-	ctx, stop := context.WithCancel(context.Background())
-	s := &Service{node: node, reader: reader, forwarder: forwarder, maxCount: maxLedgerRecords, stop: stop}
-	s.expiry.Go(func() {
-		for range throttle.Ticks(ctx, expiryInterval) {
-			if !node.IsLeader() {
-				continue
-			}
-			if err := s.removeSurplus(ctx); err != nil && ctx.Err() == nil {
-				log.Info("removal of expired records of loads failed, will retry", "error", err)
-			}
+// New returns a Service.
+func New(node *raftfsm.Node, reader *query.Reader, forwarder *forward.Forwarder) *Service {
+	return &Service{node: node, reader: reader, forwarder: forwarder, maxCount: maxLedgerRecords}
+}
+
+// RunExpiry removes expired records while this member leads. It returns when ctx ends.
+func (s *Service) RunExpiry(ctx context.Context, log *slog.Logger) {
+	for range throttle.Ticks(ctx, expiryInterval) {
+		if !s.node.IsLeader() {
+			continue
 		}
-	})
-	return s
-}
-
-// Close stops the removal of expired records, and waits for it.
-func (s *Service) Close() {
-	s.stop()
-	s.expiry.Wait()
+		if err := s.removeSurplus(ctx); err != nil && ctx.Err() == nil {
+			log.Info("removal of expired records of loads failed, will retry", "error", err)
+		}
+	}
 }
 
 func (s *Service) removeSurplus(ctx context.Context) error {
@@ -81,7 +77,7 @@ func (s *Service) removeSurplus(ctx context.Context) error {
 	}
 	defer s.removing.Unlock()
 
-	for removals := range slices.Chunk(s.node.Store().SurplusLedgerRecords(s.maxCount, removalsPerScan), removalsPerEntry) {
+	for removals := range slices.Chunk(s.node.Store().SurplusLedgerRecords(s.maxCount, s.maxCount/scansPerLedger), removalsPerEntry) {
 		if _, err := s.node.IngestMarked(ctx, removals); err != nil {
 			return err
 		}
@@ -91,17 +87,26 @@ func (s *Service) removeSurplus(ctx context.Context) error {
 
 // Write implements the RPC WriteLoads.
 func (s *Service) Write(ctx context.Context, req *dmtv1.WriteLoadsRequest) (*dmtv1.WriteLoadsResponse, error) {
-	nodes := lists.Map(req.GetNodes(), (*dmtv1.NodeCovers).GetNode)
-	if err := checkRequest(ctx, req.GetName(), nodes, len(req.GetRecords())); err != nil {
+	// The format comes before the forwarding, because an older leader lacks the RPC.
+	if err := cmp.Or(checkWrite(ctx, req), s.checkFormat()); err != nil {
 		return nil, err
 	}
 	return forward.AtLeader(ctx, s.forwarder, req, s.writeAtLeader, dmtv1connect.TrackerClient.WriteLoads)
 }
 
-func (s *Service) writeAtLeader(ctx context.Context, req *dmtv1.WriteLoadsRequest) (*dmtv1.WriteLoadsResponse, error) {
-	if err := s.checkFormat(); err != nil {
-		return nil, err
+func checkWrite(ctx context.Context, req *dmtv1.WriteLoadsRequest) error {
+	nodes, ids := lists.Map(req.GetNodes(), (*dmtv1.NodeCovers).GetNode), lists.Map(req.GetRecords(), (*dmtv1.LoadRecord).GetId)
+	err := checkRequest(ctx, req.GetName(), nodes, ids, req.GetCommon().GetLabels())
+	for _, n := range req.GetNodes() {
+		err = cmp.Or(err, checkCount("covers", len(n.GetCovers()), maxAddedCovers))
+		for _, c := range n.GetCovers() {
+			err = cmp.Or(err, checkSpan(ledger.SpanOf(c)))
+		}
 	}
+	return err
+}
+
+func (s *Service) writeAtLeader(ctx context.Context, req *dmtv1.WriteLoadsRequest) (*dmtv1.WriteLoadsResponse, error) {
 	if s.node.Store().LedgerCount() > s.maxCount {
 		if err := s.removeSurplus(ctx); err != nil {
 			return nil, err
