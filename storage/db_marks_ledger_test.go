@@ -80,15 +80,15 @@ func TestDeletesSince_HasAlsoTheDeletesThatSelectedNothing(t *testing.T) {
 	f := func(name string, after int64, want string) {
 		t.Helper()
 		var serials []int64
-		newest, err := db.DeletesSince(ctx, name, after, func(serial int64, span window.Span, hidden []byte) {
+		newest, clockMs, err := db.DeletesSince(ctx, name, after, func(serial int64, span window.Span, hidden []byte) {
 			serials = append(serials, serial)
 			if d, err := ParseHiddenDeletion(hidden); err != nil || d.Span != span || (span == allTime) == (serial == 2) || slices.Contains(d.Nodes, "web") {
 				t.Errorf("delete %d in %v = %+v, %v, want its whole window and no name", serial, span, d, err)
 			}
 		})
 		slices.Sort(serials)
-		if got := fmt.Sprint(newest, serials); err != nil || got != want {
-			t.Errorf("DeletesSince(%s, %d) = %s, %v, want %s", name, after, got, err, want)
+		if got := fmt.Sprint(newest, serials); err != nil || got != want || clockMs != min(newest, 1)*1000*db.nowSecs {
+			t.Errorf("DeletesSince(%s, %d) = %s at %d, %v, want %s", name, after, got, clockMs, err, want)
 		}
 	}
 	for range 2 {
@@ -107,7 +107,7 @@ func TestDeletesSince_OmitsTheDeletesBeforeFormat11(t *testing.T) {
 	db.delete("lat{*}")
 	db.apply(&Entry{Kind: KindFormat, Format: ClusterFormat11})
 
-	newest, err := db.DeletesSince(ctx, "lat", math.MinInt64, func(serial int64, _ window.Span, _ []byte) { t.Errorf("DeletesSince visits %d", serial) })
+	newest, _, err := db.DeletesSince(ctx, "lat", math.MinInt64, func(serial int64, _ window.Span, _ []byte) { t.Errorf("DeletesSince visits %d", serial) })
 	if newest != 0 || err != nil {
 		t.Errorf("DeletesSince = %d, %v, want 0", newest, err)
 	}

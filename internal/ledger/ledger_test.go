@@ -81,7 +81,8 @@ func TestAdd_ForgetsNoLoad(t *testing.T) {
 
 func standsFor(c, a *dmtv1.Cover) bool {
 	isOwnOrSparse := c.GetFile() == a.GetFile() && c.GetFile() != 0 || c.GetFile() == 0 && c.GetIsSparse()
-	return c.GetFrom() <= a.GetFrom() && a.GetTo() <= c.GetTo() && c.GetSerial() >= a.GetSerial() &&
+	hasSerial := c.GetSerial()-c.GetSerialsBefore() <= a.GetSerial() && a.GetSerial() <= c.GetSerial()
+	return c.GetFrom() <= a.GetFrom() && a.GetTo() <= c.GetTo() && hasSerial &&
 		HasAll(a.GetLabels(), c.GetLabels()) && (c.GetIsOther() || !a.GetIsOther()) && isOwnOrSparse
 }
 
@@ -137,8 +138,8 @@ func TestListRuns_ClosesTheShortestGaps(t *testing.T) {
 func TestCoverage_LargestFitsIntoAMark(t *testing.T) {
 	edge := &dmtv1.Edge{Count: math.MaxUint32, Sum: 1}
 	c := &dmtv1.Cover{
-		From: math.MinInt64, To: math.MinInt64, First: edge, Last: edge, IsOther: true, Source: 1, File: 1, FileFrom: math.MinInt64,
-		FileTo: math.MinInt64, Serial: -1, Labels: make([]uint64, MaxLabels), LabelNames: 1, IsSparse: true,
+		From: 2 * window.MaxTime, To: 2 * window.MaxTime, First: edge, Last: edge, IsOther: true, Source: 1, File: 1, FileFrom: math.MinInt64,
+		FileTo: math.MinInt64, Serial: -1, Labels: make([]uint64, MaxLabels), LabelNames: 1, IsSparse: true, SerialsBefore: -1,
 	}
 	fields := c.ProtoReflect().Descriptor().Fields()
 	for i := range fields.Len() {

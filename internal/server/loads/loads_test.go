@@ -253,7 +253,7 @@ func TestRead_ListsTheValuesThatNoCoverAccountsFor(t *testing.T) {
 		add(check(y, now, 0, nil, nil), y, false)
 		check(x, now, 0, run, nil)
 		check(nil, now-60, 1, nil, nil)
-		add(check(nil, now, 1, run, nil), x, true)
+		add(check(nil, now, 1, run, run), x, true)
 		check(x, now, 1, nil, run)
 		check(x, now-int64(window.Day), 0, nil, nil)
 	})
