@@ -220,6 +220,7 @@ func (s *Service) addBuckets(ctx context.Context, req *dmtv1.ReadLoadsRequest, s
 
 	for i, n := range res.GetNodes() {
 		n.Others, n.Filled = ledger.ListRuns(others[i]), ledger.ListRuns(filled[i])
+		n.Covers = slices.DeleteFunc(n.Covers, func(c *dmtv1.Cover) bool { return !ledger.SpanOf(c).Overlaps(span) })
 	}
 	return nil
 }

@@ -191,7 +191,7 @@ var lossExplanations = map[storage.LossKind]string{
 	storage.LossOfLiveness:      "some idle series may appear absent in past results",
 	storage.LossOfGaps:          "past rates may show a spike after a sender's outage",
 	storage.LossOfDeletes:       "some deletes are forgotten, so their values may return with an import or from an upstream Prometheus",
-	storage.LossOfCheckpoints:   "the next point of each OpenTelemetry or Prometheus stream is only a baseline",
+	storage.LossOfCheckpoints:   "the next point of each OpenTelemetry or Prometheus stream is only a baseline; dmt load has forgotten its files",
 	storage.LossOfPending:       "the latest scrape of some classic histograms is missing; their next scrape, if any, brings its values",
 	storage.LossOfDeduplication: "some clients' earlier batches are rejected; a retry of an earlier AddValues call may count twice",
 	storage.LossOfWrites:        "the log is unreadable or absent, so any writes that arrived from that time on are missing",

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"golang.org/x/sync/errgroup"
 	"google.golang.org/protobuf/proto"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -39,7 +40,7 @@ func (p *plan) coverRows(ctx context.Context, rows *rowSet) error {
 		if rows.has(r.number) {
 			n := &p.nodes[r.node]
 			n.add(r, isSent, p.isCoverable(r))
-			n.candidates = n.sent
+			n.candidates = n.sent.Span
 		}
 		return nil
 	})
@@ -70,15 +71,26 @@ func (p *plan) addToTrial() {
 // claim writes the changes of a plan to the ledger, and returns the source as it then is.
 func (p *plan) claim(ctx context.Context) (source, error) {
 	f, name := p.file, p.file.nodes[0].name
+	newRequest := func(name string, nodes []*dmtv1.NodeCovers) *dmtv1.WriteLoadsRequest {
+		return &dmtv1.WriteLoadsRequest{Name: name, Nodes: nodes, Common: p.commonCover(), NodeCount: uint32(len(f.nodes))}
+	}
+
 	var requests []*dmtv1.WriteLoadsRequest
 	for _, indexes := range f.nodesByName() {
-		req := &dmtv1.WriteLoadsRequest{Name: f.nodes[indexes[0]].name, Common: p.commonCover(), NodeCount: uint32(len(f.nodes))}
+		var nodes []*dmtv1.NodeCovers
 		for _, i := range indexes {
 			if covers := p.nodes[i].newCovers(); len(covers) > 0 {
-				req.Nodes = append(req.Nodes, &dmtv1.NodeCovers{Node: f.nodes[i].node, Version: p.nodes[i].version, Covers: covers})
+				nodes = append(nodes, &dmtv1.NodeCovers{Node: f.nodes[i].node, Version: p.nodes[i].version, Covers: covers})
 			}
 		}
-		requests = append(requests, req)
+		for chunk := range slices.Chunk(nodes, ledger.MaxNodes) {
+			requests = append(requests, newRequest(f.nodes[indexes[0]].name, chunk))
+		}
+	}
+
+	// The last write has the records, which belong to the first name.
+	if len(requests) == 0 || requests[0].GetName() != name {
+		requests = slices.Insert(requests, 0, newRequest(name, nil))
 	}
 
 	// If the covers may need several writes, the next run must recognise those of an interrupted claim as its own.
@@ -86,28 +98,22 @@ func (p *plan) claim(ctx context.Context) (source, error) {
 		reserved := proto.CloneOf(p.loaded)
 		reserved.Claim, reserved.Segments = nil, p.own.GetSegments()
 		s := p.sourceWith(reserved, p.source.GetCorrected())
-		if _, err := p.write(ctx, &dmtv1.WriteLoadsRequest{Name: name, Records: []*dmtv1.LoadRecord{s.encode()}}); err != nil {
+		if err := p.write(ctx, &dmtv1.WriteLoadsRequest{Name: name, Records: []*dmtv1.LoadRecord{s.encode()}}); err != nil {
 			return s, err
 		}
 		p.source.record = s.record
 	}
 
-	// The records belong to the first name, and end the claim.
-	s := p.sourceWith(p.loaded, p.mergeCorrected())
-	records := append(slices.Clip(p.records), s.encode())
-	for i, req := range slices.Backward(requests) {
-		for rest := req.GetNodes(); len(rest) > 0 || i == 0 && req.Records == nil; {
-			req.Nodes = rest[:min(len(rest), ledger.MaxNodes)]
-			if i == 0 && len(req.GetNodes()) == len(rest) {
-				req.Records = records
-			}
-
-			written, err := p.write(ctx, req)
-			if err != nil {
-				return s, err
-			}
-			rest = rest[written:]
-		}
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelRequests)
+	for _, req := range requests[1:] {
+		group.Go(func() error { return p.write(groupCtx, req) })
 	}
-	return s, nil
+	if err := group.Wait(); err != nil {
+		return source{}, err
+	}
+
+	s := p.sourceWith(p.loaded, p.mergeCorrected())
+	requests[0].Records = append(slices.Clip(p.records), s.encode())
+	return s, p.write(ctx, requests[0])
 }

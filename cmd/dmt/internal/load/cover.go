@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
@@ -32,7 +33,7 @@ type fileLabels struct {
 func (n *rowNames) describeLabels() (d fileLabels) {
 	names := make(map[string]bool)
 	for i, m := range n.metrics {
-		metric := window.Metric(cmp.Or(m.text, n.metric))
+		metric := window.Metric(cmp.Or(m, n.metric))
 		if i == 0 {
 			d.constant = ledger.HashLabels(metric)
 		} else if len(d.constant) > 0 {
@@ -63,10 +64,9 @@ type nodePlan struct {
 
 	hasMatchedEdge bool
 
-	sent        window.Span
-	first, last edge
-	leftOut     []int64 // the times of new rows in the deleted time of other loads
-	extents     *[fateCount]extent
+	sent    nodeRows
+	leftOut []int64 // the times of new rows in the deleted time of other loads
+	extents *[fateCount]extent
 
 	lastUnix     int64
 	rises, falls bool // the times of the rows
@@ -91,32 +91,40 @@ func (n *nodePlan) add(r *row, final fate, isCoverable bool) {
 	}
 	n.lastUnix = r.unix
 
-	span := r.span()
 	if final != isSent && final != wasLoaded {
 		if n.extents == nil {
 			n.extents = new([fateCount]extent)
 		}
 		e := &n.extents[final]
-		e.span = spanset.Enclosing(e.span, span)
+		e.span = spanset.Enclosing(e.span, r.span())
 		e.rows++
 	}
-	if !final.sends() || !isCoverable {
-		return
+	if final.sends() && isCoverable {
+		n.sent.add(r)
 	}
+}
 
-	sent := spanset.Enclosing(n.sent, span)
-	if sent.From != n.sent.From {
+// nodeRows describes some rows of a node as a cover does.
+type nodeRows struct {
+	window.Span
+	first, last edge
+}
+
+func (n *nodeRows) add(r *row) {
+	span := r.span()
+	all := spanset.Enclosing(n.Span, span)
+	if all.From != n.From {
 		n.first = edge{}
 	}
-	if sent.To != n.sent.To {
+	if all.To != n.To {
 		n.last = edge{}
 	}
-	n.sent = sent
+	n.Span = all
 
-	if span.From == sent.From && r.sketch == nil {
+	if span.From == all.From && r.sketch == nil {
 		n.first = edge{n.first.count + 1, n.first.sum + r.lineHash}
 	}
-	if span.To == sent.To && r.sketch == nil {
+	if span.To == all.To && r.sketch == nil {
 		n.last = edge{n.last.count + 1, n.last.sum + r.lineHash}
 	}
 }
@@ -128,11 +136,11 @@ func (n *nodePlan) newCovers() []*dmtv1.Cover {
 	}
 
 	c := &dmtv1.Cover{From: n.sent.From, To: n.sent.To}
-	if n.first.count > 0 {
-		c.First = &dmtv1.Edge{Count: n.first.count, Sum: n.first.sum}
+	if n.sent.first.count > 0 {
+		c.First = &dmtv1.Edge{Count: n.sent.first.count, Sum: n.sent.first.sum}
 	}
-	if n.last.count > 0 && n.sent.Seconds() > 1 {
-		c.Last = &dmtv1.Edge{Count: n.last.count, Sum: n.last.sum}
+	if n.sent.last.count > 0 && n.sent.Seconds() > 1 {
+		c.Last = &dmtv1.Edge{Count: n.sent.last.count, Sum: n.sent.last.sum}
 	}
 
 	// Once their buckets are rolled up, the new cover would account for the other values of its days.
@@ -159,46 +167,63 @@ type cover struct {
 func (p *plan) readCovers(ctx context.Context) error {
 	f := p.file
 	p.labels = f.describeLabels()
-	sources := map[uint64]source{f.sourceID(): p.source}
-	oldest := p.serial
 
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelRequests)
 	for _, indexes := range f.nodesByName() {
 		indexes = slices.DeleteFunc(indexes, func(i int) bool { return p.nodes[i].candidates.Empty() })
 		for chunk := range slices.Chunk(indexes, ledger.MaxNodes) {
-			req := &dmtv1.ReadLoadsRequest{Name: f.nodes[chunk[0]].name, Labels: p.labels.constant, From: window.MaxTime, To: window.MinTime}
-			for _, i := range chunk {
-				req.Nodes = append(req.Nodes, f.nodes[i].node)
-				req.From = min(req.GetFrom(), p.nodes[i].candidates.From)
-				req.To = max(req.GetTo(), p.nodes[i].candidates.To)
-			}
+			group.Go(func() error { return p.readCoversOf(groupCtx, chunk) })
+		}
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
 
-			res, err := p.read(ctx, req)
-			if err != nil {
-				return err
-			}
-			if missing := res.GetMissingClusters(); len(missing) > 0 && !p.args.allowOverlap {
-				return cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("cannot check whether the rows are stored already, so nothing "+
-					"was ingested: the gateway cannot use %s. If they are certainly new, add --allow-overlap", strings.Join(missing, ", "))}
-			}
-
-			for k, i := range chunk {
-				p.addCovers(&p.nodes[i], res.GetNodes()[k], req.GetName())
-				for _, c := range p.nodes[i].covers {
-					oldest = min(oldest, c.GetSerial()-c.GetSerialsBefore())
-
-					if _, ok := sources[c.GetSource()]; !ok && c.GetFile() != 0 {
-						if sources[c.GetSource()], err = p.readSource(ctx, req.GetName(), c.GetSource()); err != nil {
-							return err
-						}
-					}
-					loaded := sources[c.GetSource()].file(c.GetFile())
-					c.isUnfinished = mayLackRows(loaded)
-					c.hasHoles = len(loaded.GetInvalidLines()) > 0 || slices.ContainsFunc(loaded.GetSegments(), func(s *dmtv1.Segment) bool { return s.GetRefused() > 0 })
+	sources := map[uint64]source{f.sourceID(): p.source}
+	oldest := p.serial
+	for i := range p.nodes {
+		for _, c := range p.nodes[i].covers {
+			s, ok := sources[c.GetSource()]
+			if !ok && c.GetFile() != 0 {
+				var err error
+				if s, err = p.readSource(ctx, f.nodes[i].name, c.GetSource()); err != nil {
+					return err
 				}
+				sources[c.GetSource()] = s
 			}
+
+			loaded := s.file(c.GetFile())
+			c.isUnfinished = mayLackRows(loaded)
+			c.hasHoles = len(loaded.GetInvalidLines()) > 0 || slices.ContainsFunc(loaded.GetSegments(), func(s *dmtv1.Segment) bool { return s.GetRefused() > 0 })
+			oldest = min(oldest, c.GetSerial()-c.GetSerialsBefore())
 		}
 	}
 	return p.needDeletes(ctx, oldest)
+}
+
+// readCoversOf reads the covers of some nodes of one name, and changes only their plans.
+func (p *plan) readCoversOf(ctx context.Context, indexes []int) error {
+	req := &dmtv1.ReadLoadsRequest{Name: p.file.nodes[indexes[0]].name, Labels: p.labels.constant, From: window.MaxTime, To: window.MinTime}
+	for _, i := range indexes {
+		req.Nodes = append(req.Nodes, p.file.nodes[i].node)
+		req.From = min(req.GetFrom(), p.nodes[i].candidates.From)
+		req.To = max(req.GetTo(), p.nodes[i].candidates.To)
+	}
+
+	res, err := p.read(ctx, req)
+	if err != nil {
+		return err
+	}
+	if missing := res.GetMissingClusters(); len(missing) > 0 && !p.args.allowOverlap {
+		return cli.ExitError{Code: cli.ExitUnavailable, Err: fmt.Errorf("cannot check whether the rows are stored already, so nothing "+
+			"was ingested: the gateway cannot use %s. If they are certainly new, add --allow-overlap", strings.Join(missing, ", "))}
+	}
+
+	for k, i := range indexes {
+		p.addCovers(&p.nodes[i], res.GetNodes()[k], req.GetName())
+	}
+	return nil
 }
 
 func (p *plan) addCovers(n *nodePlan, read *dmtv1.NodeCovers, name string) {
@@ -257,7 +282,7 @@ func (p *plan) findOnlyMetric(c *dmtv1.Cover, name string) string {
 		return ""
 	}
 
-	labels := slices.DeleteFunc(window.Metric(cmp.Or(p.file.metrics[0].text, p.file.metric)).Labels(), func(l window.Label) bool {
+	labels := slices.DeleteFunc(window.Metric(cmp.Or(p.file.metrics[0], p.file.metric)).Labels(), func(l window.Label) bool {
 		return !slices.Contains(c.GetLabels(), ledger.HashLabel(l))
 	})
 	metric, err := window.ExactMetric(name, labels...)

@@ -77,7 +77,7 @@ func newDeleteIndex(f *loadFile, deletes []*dmtv1.PastDelete, ignoresLabels bool
 	filter := storage.DeleteFilter{Texts: make(erasure.Dictionary)}
 	var metrics erasure.Index[int]
 	for i, m := range f.metrics {
-		metric := window.Metric(cmp.Or(m.text, f.metric))
+		metric := window.Metric(cmp.Or(m, f.metric))
 		filter.Texts.AddMetric(metric)
 		metrics.Add(i, erasure.LabelValues(metric)...)
 	}

@@ -91,6 +91,14 @@ func (p *plan) decide(r *row, earlier fate) fate {
 
 // decideAll decides the fate of each row, and returns an error if the file is refused.
 func (p *plan) decideAll(ctx context.Context) error {
+	if p.isAllNew() && !p.meetsCovers() {
+		for i, rows := range p.file.rowsByNode {
+			p.nodes[i].sent = rows
+		}
+		p.send = rowSetOfRuns(0, []uint64{uint64(p.file.rowCount)}, p.file.rowCount)
+		return nil
+	}
+
 	if err := p.matchEdges(ctx); err != nil {
 		return err
 	}

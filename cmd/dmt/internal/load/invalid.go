@@ -90,7 +90,7 @@ func (l *loader) judgeInvalidRows(ctx context.Context, f *loadFile, known int) e
 		record, err := readRecord(trailing)
 		if err == nil {
 			record.Value, record.IsBrief = trailing[len(trailing)-1].marker[:], true
-			_, err = l.write(ctx, &dmtv1.WriteLoadsRequest{Name: name, Records: []*dmtv1.LoadRecord{record}})
+			err = l.write(ctx, &dmtv1.WriteLoadsRequest{Name: name, Records: []*dmtv1.LoadRecord{record}})
 		}
 		return err
 	})

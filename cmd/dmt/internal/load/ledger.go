@@ -21,6 +21,9 @@ const (
 	// upgradePollInterval is how often a load asks whether the cluster has a ledger yet.
 	upgradePollInterval = 250 * time.Millisecond
 
+	// parallelRequests is the number of requests about the nodes of a wide file at a time. More would delay other clients.
+	parallelRequests = 4
+
 	// maxAttempts bounds how often a load reads a record again, because another one has changed it.
 	maxAttempts = 100
 )
@@ -101,20 +104,27 @@ func (l *loader) read(ctx context.Context, req *dmtv1.ReadLoadsRequest) (res *dm
 	return res, nil
 }
 
-// write changes the ledger, and gives the records their new versions. It returns the number of nodes that it has written.
-func (l *loader) write(ctx context.Context, req *dmtv1.WriteLoadsRequest) (nodeCount int, _ error) {
+// write changes the ledger, and gives the records their new versions.
+func (l *loader) write(ctx context.Context, req *dmtv1.WriteLoadsRequest) error {
 	res, err := callLedger(ctx, l, clienthook.RPC.WriteLoads, req)
-	switch {
+	switch written := int(res.GetNodeCount()); {
 	case err != nil:
-		return 0, err
+		return err
 	case res.GetHasChanged():
-		return 0, errChanged
+		return errChanged
+	case written < len(req.GetNodes()):
+		if written == 0 {
+			return errors.New("decode response: the cluster has written no node")
+		}
+		rest := proto.CloneOf(req)
+		rest.Nodes, rest.Records = rest.GetNodes()[written:], req.GetRecords()
+		return l.write(ctx, rest)
 	}
 
 	for i := range min(len(req.GetRecords()), len(res.GetVersions())) {
 		req.Records[i].Version = res.GetVersions()[i]
 	}
-	return min(len(req.GetNodes()), int(res.GetNodeCount())), nil
+	return nil
 }
 
 // untilUnchanged repeats a function while it returns errChanged.

@@ -217,7 +217,7 @@ func (p *plan) adoptLegacyLoad(ctx context.Context) error {
 	}
 	p.fileSpan = window.Span{}
 	for _, n := range p.nodes {
-		p.fileSpan = spanset.Enclosing(p.fileSpan, n.sent)
+		p.fileSpan = spanset.Enclosing(p.fileSpan, n.sent.Span)
 	}
 	p.loaded.AdoptedTo = p.fileSpan.To
 

@@ -127,6 +127,13 @@ func (p *plan) survey(ctx context.Context) error {
 	}
 	p.nodes = make([]nodePlan, len(f.nodes))
 
+	if p.isAllNew() {
+		for i, rows := range f.rowsByNode {
+			p.nodes[i].candidates = rows.Span
+		}
+		return p.readCovers(ctx)
+	}
+
 	err := f.rows.each(ctx, p.start, f.rowCount, func(r *row) error {
 		if earlier := p.earlierFate(r); (earlier == isNew || earlier == isDeleted) && p.isCoverable(r) {
 			n := &p.nodes[r.node]
@@ -140,9 +147,18 @@ func (p *plan) survey(ctx context.Context) error {
 	return p.readCovers(ctx)
 }
 
+// isAllNew reports whether only covers can keep a row from being sent. The results of the scan then spare two passes.
+func (p *plan) isAllNew() bool {
+	return p.own == nil && len(p.source.GetCorrected()) == 0 && p.file.RecordedSource() == "" && !p.file.isRefused()
+}
+
+func (p *plan) meetsCovers() bool {
+	return slices.ContainsFunc(p.nodes, func(n nodePlan) bool { return len(n.covers) > 0 })
+}
+
 // checkUnchanged returns errChanged if the covers may be those of another command that has just begun with the same file.
 func (p *plan) checkUnchanged(ctx context.Context) error {
-	if !slices.ContainsFunc(p.nodes, func(n nodePlan) bool { return len(n.covers) > 0 }) {
+	if !p.meetsCovers() {
 		return nil
 	}
 

@@ -48,8 +48,8 @@ func (r *refusedRows) add(reason string, positions []uint64) {
 	}
 }
 
-// isRefused reports whether a file with valid rows holds refused values.
-func (f *loadFile) isRefused() bool { return f.metrics[0].retryID != "" }
+// isRefused reports whether the file holds refused values.
+func (f *loadFile) isRefused() bool { return f.retryID != "" }
 
 // refusedSerial returns the serial of the load that has saved them. The retry ID is a random text, a point and that serial.
 func (f *loadFile) refusedSerial() int64 {

@@ -46,19 +46,14 @@ func (r *row) addTo(s *sketch.Sketch) error {
 // nodeKey stands for all label sets of a name on one node.
 type nodeKey struct{ name, node string }
 
-// rowMetric is the metric of a row.
-type rowMetric struct {
-	text    string // empty for that of --metric
-	retryID string // see datafile.Exported
-}
-
 // rowNames holds the nodes and metrics of a file, in the order of their first rows.
 type rowNames struct {
 	metric  string // that of --metric
 	nodes   []nodeKey
-	metrics []rowMetric
+	metrics []string // empty for that of --metric
+	retryID string   // of all rows; see datafile.Exported
 
-	metricIndexes map[rowMetric]int
+	metricIndexes map[string]int
 	nodeIndexes   map[string]map[string]int // by name and node
 
 	// These spare most rows a lookup.
@@ -67,24 +62,24 @@ type rowNames struct {
 	lastNodes  map[string]int
 }
 
-func (n *rowNames) metricOf(r *row) string { return cmp.Or(n.metrics[r.metric].text, n.metric) }
+func (n *rowNames) metricOf(r *row) string { return cmp.Or(n.metrics[r.metric], n.metric) }
 
 // convert returns a parsed row with the indexes of its names, which it adds if they are new.
 func (n *rowNames) convert(parsed *datafile.Row) row {
 	r := row{line: parsed.Line, unix: parsed.Unix, value: parsed.Value, count: parsed.ValueCount()}
-	metric := rowMetric{text: parsed.Metric}
+	metric := parsed.Metric
 	if e := parsed.Exported; e != nil {
-		metric = rowMetric{e.Metric, e.RetryID}
+		metric, n.retryID = e.Metric, e.RetryID
 		r.width = int64(e.Width)
 		r.sketch, _ = e.Sketch.AppendBinary(nil) // AppendBinary never fails
 	}
 
 	if len(n.metrics) == 0 {
-		n.metricIndexes, n.nodeIndexes = make(map[rowMetric]int), make(map[string]map[string]int)
+		n.metricIndexes, n.nodeIndexes = make(map[string]int), make(map[string]map[string]int)
 	}
 	if len(n.metrics) == 0 || n.metrics[n.lastMetric] != metric {
 		n.lastMetric = intern(&n.metrics, n.metricIndexes, metric, metric)
-		n.switchName(window.Metric(cmp.Or(metric.text, n.metric)).Name())
+		n.switchName(window.Metric(cmp.Or(metric, n.metric)).Name())
 	}
 
 	r.metric = n.lastMetric
@@ -123,15 +118,15 @@ func intern[K comparable, T any](list *[]T, indexes map[K]int, key K, item T) in
 //	a count above 1:     byte 4, count (uint64)
 //	with a retry ID:     byte 5, retry ID, byte 0
 func (n *rowNames) appendRow(b []byte, r *row) []byte {
-	metric := &n.metrics[r.metric]
+	metric := n.metrics[r.metric]
 	b = append(append(b, n.nodes[r.node].node...), 0)
 	b = binary.LittleEndian.AppendUint64(b, uint64(r.unix))
 
 	if r.sketch != nil {
 		b = binary.LittleEndian.AppendUint64(append(b, 2), uint64(r.width))
-		b = append(append(append(b, metric.text...), 0), r.sketch...)
-		if metric.retryID != "" {
-			b = append(append(append(b, 5), metric.retryID...), 0)
+		b = append(append(append(b, metric...), 0), r.sketch...)
+		if n.retryID != "" {
+			b = append(append(append(b, 5), n.retryID...), 0)
 		}
 		return b
 	}
@@ -141,8 +136,8 @@ func (n *rowNames) appendRow(b []byte, r *row) []byte {
 	} else {
 		b = binary.LittleEndian.AppendUint64(append(b, 0), math.Float64bits(r.value.Float64()))
 	}
-	if metric.text != "" {
-		b = append(append(append(b, 3), metric.text...), 0)
+	if metric != "" {
+		b = append(append(append(b, 3), metric...), 0)
 	}
 	if r.count > 1 {
 		b = binary.LittleEndian.AppendUint64(append(b, 4), r.count)

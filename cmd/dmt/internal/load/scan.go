@@ -38,6 +38,7 @@ type loadFile struct {
 
 	earliestTime, latestTime int64
 	span                     window.Span // of the rows that the cluster's retention and clock admit
+	rowsByNode               []nodeRows  // those rows
 	expiredRowCount          int         // number of rows older than the retention cutoff
 	hasSeconds               bool        // some row is not at a whole minute
 	mixed                    error       // see datafile.MixedError
@@ -101,7 +102,7 @@ func (l *loader) previewFile(ctx context.Context, f *loadFile) (err error) {
 	if l.client != nil {
 		target = ", " + describeTargetTiers(l.tiers, max(f.earliestTime, oldest), f.latestTime, now)
 		hasRule := cutoffOfRules(l.retentionRules, window.Metric(l.metric).Name(), now) > window.MinTime
-		if hasRule || f.metrics[0].text != "" && len(l.retentionRules) > 0 {
+		if hasRule || f.metrics[0] != "" && len(l.retentionRules) > 0 {
 			target += `, unless "dmt retention rules" has a shorter age`
 		}
 	}
@@ -255,7 +256,7 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 		s.cutContent = new(s.hash.id())[:]
 	}
 
-	if e := parsed.Exported; e != nil && s.rowCount > 0 && e.RetryID != s.metrics[0].retryID {
+	if e := parsed.Exported; e != nil && s.rowCount > 0 && e.RetryID != s.retryID {
 		return fmt.Errorf("line %d: refused values are joined with other lines: load each file that dmt load has saved on its own", parsed.Line)
 	}
 
@@ -275,8 +276,13 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 
 	s.earliestTime, s.latestTime = min(s.earliestTime, r.unix), max(s.latestTime, r.unix)
 	s.hasSeconds = s.hasSeconds || r.unix%60 != 0
+	if r.node == len(s.rowsByNode) {
+		s.rowsByNode = append(s.rowsByNode, nodeRows{})
+	}
+
 	switch {
 	case l.admitted.Contains(r.unix):
+		s.rowsByNode[r.node].add(&r)
 		s.span = spanset.Enclosing(s.span, r.span())
 	case r.unix < l.admitted.From:
 		s.expiredRowCount++

@@ -1642,7 +1642,7 @@ type ReadLoadsRequest struct {
 	// A metric name without labels.
 	Name      string   `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	RecordIds []uint64 `protobuf:"fixed64,2,rep,packed,name=record_ids,json=recordIds,proto3" json:"record_ids,omitempty"`
-	// Asks for the covers of these nodes that overlap the span, or its first or last day.
+	// Asks for the covers of these nodes that overlap the span, and for the other values in its days.
 	Nodes []string `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	From  int64    `protobuf:"zigzag64,4,opt,name=from,proto3" json:"from,omitempty"`
 	To    int64    `protobuf:"zigzag64,5,opt,name=to,proto3" json:"to,omitempty"`
