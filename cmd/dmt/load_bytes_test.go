@@ -32,4 +32,11 @@ func TestLoad_LedgerTakesFewRequests(t *testing.T) {
 	f(300, 300, 5)
 	f(300, 0, 1)
 	f(600, 300, 5)
+
+	// Each file is planned once. The second meets the first, and so reads its record again.
+	requests.Store(0)
+	o.load("two", 600, "", o.file(a[:301]), o.file(a[300:]))
+	if got := requests.Load(); got != 12 {
+		t.Errorf("the load of two files makes %d requests to the ledger, want 12", got)
+	}
 }

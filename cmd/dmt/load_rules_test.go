@@ -193,6 +193,7 @@ func TestLoad_Rules(t *testing.T) {
 		o.load(`m{site="x"}`, 0, "covers", o.file(a))
 		o.load(`m{job="web"}`, 0, "covers", o.file(a[1:]), "--label-column", "route")
 		o.load("columns", 1200, "", o.file(a), o.file(replaceInRows(a, "/cart", "/pay")), "--label-column", "route")
+		o.load("columns", 600, "", o.file(replaceInRows(a[:300], "/cart", "/x"), replaceInRows(a[300:], "/cart", "/y")), "--label-column", "route")
 
 		for i, label := range []string{"__unit__", "__res_unit"} {
 			o.load(fmt.Sprintf(`u%d{%s="ms"}`, i, label), 600, "", o.file(a))
@@ -208,6 +209,13 @@ func TestLoad_Rules(t *testing.T) {
 			o.succeed("m", 0, "all of it was loaded before", late, flag)
 		}
 		o.succeed("m", 0, "all of it was loaded before", o.file(a[:300]))
+
+		// A last line without a newline may have been cut. But this one was whole, and a late row has taken its place.
+		unterminated := o.file(a[:100], []string{strings.TrimSuffix(a[100], "\n")})
+		o.load("unterminated", 101, "", unterminated)
+		late = o.file(a[:100], replaceInRows(a[100:101], ",a,", ",b,"), a[100:])
+		o.load("unterminated", 0, "covers", late)
+		o.load("unterminated", 500, "", late, "--only-new")
 
 		// The rest must not enter the time of another file.
 		o.load("other", 600, "", o.file(a[:100]), o.file(a[100:]))
@@ -279,12 +287,17 @@ func TestLoad_Rules(t *testing.T) {
 		o.run("delete", "m", "--yes")
 		o.load("m", 600, "", file)
 
-		// A few bare numbers may recur.
-		o.load("bare", 1, "", o.text("12\n"), "--node", "a", "--at", timeOfRow(a[0]))
-		o.load("bare", 1, "", o.text("12\n"), "--node", "a", "--at", timeOfRow(a[100]))
-		many := o.text(strings.Repeat("12\n", 10))
-		o.load("bare", 10, "", many, "--node", "a", "--at", timeOfRow(a[200]))
-		o.load("bare", 0, "with other flags", many, "--node", "a", "--at", timeOfRow(a[300]))
+		// A few values may recur on another node, or in another run. They prove a repeat only if their times have moved.
+		zeros := o.text("time,value\n" + strings.Repeat(time.Now().UTC().Add(-5*time.Hour).Format(time.DateTime)+",0\n", 50))
+		o.load("few", 50, "", zeros, "--node", "a", "--tz", "UTC")
+		o.load("few", 50, "", zeros, "--node", "b", "--tz", "UTC")
+		o.load("few", 0, "with other flags", zeros, "--node", "b", "--tz", "+01:00")
+
+		nine, ten := o.text("1\n2\n3\n4\n5\n6\n7\n8\n9\n9\n"), o.text("1\n2\n3\n4\n5\n6\n7\n8\n9\n10\n")
+		o.load("bare", 10, "", nine, "--node", "a", "--at", timeOfRow(a[0]))
+		o.load("bare", 10, "", nine, "--node", "a", "--at", timeOfRow(a[100]))
+		o.load("bare", 10, "", ten, "--node", "a", "--at", timeOfRow(a[200]))
+		o.load("bare", 0, "with other flags", ten, "--node", "a", "--at", timeOfRow(a[300]))
 	})
 
 	rule("units", func(o loadTest, a, b []string) {
@@ -349,7 +362,7 @@ func TestLoad_Rules(t *testing.T) {
 
 		o.deleteRows("m", a[0], a[100])
 		o.load("m", 100, "", o.file(replaceInRows(a[:100], "/cart,", "/cart,1")))
-		o.load("m", 0, "covers 100 rows", first, "--again")
+		o.load("m", 0, "If it has replaced them", first, "--again")
 	})
 
 	rule("doubt", func(o loadTest, a, b []string) {
@@ -405,6 +418,11 @@ func TestLoad_Rules(t *testing.T) {
 		rejected = o.loadWithInvalidRows("rotated", slices.Concat(a[:300], replaceInRows(a[302:303], "/cart", "/late")), 300)
 		o.load("rotated", 300, "", o.file(a[300:]))
 		o.load("rotated", 1, "", o.edit(rejected, " xA", ""))
+
+		// The next day begins with the corrected row.
+		rejected = o.loadWithInvalidRows("days", []string{a[0], a[60]}, 1)
+		o.load("days", 1, "", o.edit(rejected, " xA", ""))
+		o.load("days", 1, "", o.file([]string{a[60], a[120]}))
 	})
 
 	rule("refused values", func(o loadTest, a, _ []string) {

@@ -4,6 +4,7 @@ package ledger
 
 import (
 	"cmp"
+	"math"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -36,6 +37,7 @@ const (
 	coversPerLoad = 8192
 	minCovers     = 6
 	maxCovers     = 256
+	gapFactor     = 3 // while they have wide gaps
 
 	// The newest covers may be those of a growing file, or of an unfinished load.
 	sparedCovers = 2
@@ -78,7 +80,7 @@ func SpanOf(c *dmtv1.Cover) window.Span { return window.Span{From: c.GetFrom(), 
 // ListRuns returns covers of other values for a set of buckets, at most MaxRuns.
 func ListRuns(runs spanset.Set) []*dmtv1.Cover {
 	asCover := func(run window.Span) *dmtv1.Cover { return &dmtv1.Cover{From: run.From, To: run.To, IsOther: true} }
-	covers := joinClosest(lists.Map(runs, asCover), MaxRuns)
+	covers := joinClosest(lists.Map(runs, asCover), MaxRuns, math.MaxInt64)
 	for _, c := range covers {
 		c.IsSparse = false // the caller knows no more of its gaps
 	}
@@ -127,8 +129,13 @@ func Add(covers []*dmtv1.Cover, c *dmtv1.Cover, nodeCount int) []*dmtv1.Cover {
 
 	alike = append(alike, c)
 	if limit := min(maxCovers, max(minCovers, coversPerLoad/max(1, nodeCount))); len(alike) > limit {
-		spared := len(alike) - sparedCovers
-		alike = slices.Concat(joinClosest(alike[:spared], limit-sparedCovers), alike[spared:])
+		// A gap in which a file like this one fits may yet be filled, so it is closed later.
+		spared, fileSeconds := len(alike)-sparedCovers, SpanOf(c).Seconds()
+		if fileSeconds == 1 {
+			fileSeconds = math.MaxInt64
+		}
+		older := joinClosest(alike[:spared], limit-sparedCovers, fileSeconds)
+		alike = slices.Concat(joinClosest(older, gapFactor*limit-sparedCovers, math.MaxInt64), alike[spared:])
 	}
 
 	covers = append(rest, alike...)
@@ -142,8 +149,9 @@ func isAlike(a, b *dmtv1.Cover) bool {
 	return a.GetIsOther() == b.GetIsOther() && slices.Equal(a.GetLabels(), b.GetLabels())
 }
 
-// joinClosest returns at most limit covers in the order of time, by closing the shortest gaps. It reorders covers.
-func joinClosest(covers []*dmtv1.Cover, limit int) (joined []*dmtv1.Cover) {
+// joinClosest returns at most limit covers in the order of time, by closing the shortest gaps. It returns more
+// rather than close one of keptSeconds. It reorders covers.
+func joinClosest(covers []*dmtv1.Cover, limit int, keptSeconds int64) (joined []*dmtv1.Cover) {
 	slices.SortStableFunc(covers, func(a, b *dmtv1.Cover) int { return cmp.Compare(a.GetFrom(), b.GetFrom()) })
 	if len(covers) <= limit {
 		return covers
@@ -163,7 +171,7 @@ func joinClosest(covers []*dmtv1.Cover, limit int) (joined []*dmtv1.Cover) {
 
 	isJoined := make([]bool, len(covers))
 	for _, i := range order[:len(covers)-limit] {
-		isJoined[i] = true
+		isJoined[i] = costs[i] < keptSeconds
 	}
 	for i, c := range covers {
 		if isJoined[i] {

@@ -59,7 +59,7 @@ func TestAdd_ForgetsNoLoad(t *testing.T) {
 			covers = Add(covers, c, nodeCount)
 
 			alike := slices.DeleteFunc(slices.Clone(covers), func(o *dmtv1.Cover) bool { return !isAlike(o, c) })
-			if len(covers) > maxCovers || labelSets <= 3 && nodeCount == 5000 && len(alike) > minCovers {
+			if len(covers) > maxCovers || labelSets <= 3 && nodeCount == 5000 && len(alike) > gapFactor*minCovers {
 				t.Fatalf("Add for %d nodes keeps %d covers, %d of them alike", nodeCount, len(covers), len(alike))
 			}
 			if newest := covers[len(covers)-1]; newest.GetFile() != c.GetFile() {
@@ -118,7 +118,7 @@ func TestAdd_GrowingFileKeepsOneCoverBetweenDeletes(t *testing.T) {
 }
 
 func TestJoinClosest_CrossesADeleteLast(t *testing.T) {
-	covers := joinClosest([]*dmtv1.Cover{{From: 1, To: 2}, {From: 1000, To: 1001}, {From: 1002, To: 1003, Serial: 1}}, 2)
+	covers := joinClosest([]*dmtv1.Cover{{From: 1, To: 2}, {From: 1000, To: 1001}, {From: 1002, To: 1003, Serial: 1}}, 2, math.MaxInt64)
 	if got, want := TimeOf(covers), (spanset.Set{{From: 1, To: 1001}, {From: 1002, To: 1003}}); !slices.Equal(got, want) {
 		t.Errorf("joinClosest covers %v, want %v", got, want)
 	}
@@ -150,4 +150,20 @@ func TestCoverage_LargestFitsIntoAMark(t *testing.T) {
 	if size := proto.Size(&dmtv1.Coverage{Covers: slices.Repeat([]*dmtv1.Cover{c}, maxCovers)}); size >= storage.MaxMarkBytes {
 		t.Errorf("%d covers have %d bytes, want fewer than %d", maxCovers, size, storage.MaxMarkBytes)
 	}
+}
+
+func TestAdd_KeepsTheGapsOfMissingFiles(t *testing.T) {
+	f := func(stepHours int64, want int) {
+		t.Helper()
+		var covers []*dmtv1.Cover
+		for i := range int64(12) {
+			start := 3600 * i * stepHours
+			covers = Add(covers, &dmtv1.Cover{From: start, To: start + 3000, File: uint32(i + 1)}, 5000)
+		}
+		if len(covers) != want {
+			t.Errorf("12 hourly files, %d hours apart, leave %d covers, want %d", stepHours, len(covers), want)
+		}
+	}
+	f(1, minCovers)
+	f(2, 12)
 }

@@ -121,7 +121,7 @@ func TestWrite_ChangesAllOrNothing(t *testing.T) {
 	if count := f.node.Store().LedgerCount(); count != 2 {
 		t.Errorf("LedgerCount = %d, want 2", count)
 	}
-	if res := f.write(&writeRequest{Records: []*dmtv1.LoadRecord{{Id: 1, Version: first.GetVersions()[0]}}}); res.GetHasChanged() {
+	if res := f.write(&writeRequest{Records: []*dmtv1.LoadRecord{{Id: 1, Version: first.GetVersions()[1]}}}); res.GetHasChanged() {
 		t.Errorf("Write with the returned version = %v, want success", res)
 	}
 }
@@ -191,13 +191,13 @@ func TestWrite_LargeRequestIsWrittenInParts(t *testing.T) {
 		Records: []*dmtv1.LoadRecord{{Id: 1}}, Common: &dmtv1.Cover{Labels: make([]uint64, ledger.MaxLabels)},
 		Nodes: numbered(600, func(i int) *dmtv1.NodeCovers { return coversOf(fmt.Sprint(i), covers...)[0] }),
 	}
-	count := int(f.write(req).GetNodeCount())
+	count := len(f.write(req).GetVersions())
 	if count < ledger.AtomicNodes || count == len(req.GetNodes()) || f.existing(1) != nil {
 		t.Fatalf("Write takes %d nodes and the records %v, want a part of the nodes and no record", count, f.existing(1))
 	}
 
 	req.Nodes = req.GetNodes()[count:]
-	if res := f.write(req); int(res.GetNodeCount()) != len(req.GetNodes()) || f.existing(1) == nil {
+	if res := f.write(req); len(res.GetVersions()) != len(req.GetNodes())+1 || f.existing(1) == nil {
 		t.Errorf("Write of the rest = %v, want all nodes and the record", res)
 	}
 	if elements := ledger.MaxNodes*(1+len(covers)) + maxRecords + ledger.MaxLabels; elements > api.MaxElements {
@@ -252,7 +252,7 @@ func TestRead_ListsTheValuesThatNoCoverAccountsFor(t *testing.T) {
 		check(x, now-int64(window.Day), 0, nil, nil)
 		add(check(y, now, 0, nil, nil), y, false)
 		check(x, now, 0, run, nil)
-		check(nil, now-60, 1, nil, nil)
+		check(nil, now-60, 0, nil, nil) // a later load of that day
 		add(check(nil, now, 1, run, run), x, true)
 		check(x, now, 1, nil, run)
 		check(x, now-int64(window.Day), 0, nil, nil)

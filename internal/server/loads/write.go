@@ -153,8 +153,8 @@ func (s *Service) writeAtLeader(ctx context.Context, req *dmtv1.WriteLoadsReques
 		return &dmtv1.WriteLoadsResponse{HasChanged: true}, nil
 	}
 
-	versions := lists.Map(write.Marks[count:], func(m storage.Mark) uint64 { return storage.MarkHash(m.Value) })
-	return &dmtv1.WriteLoadsResponse{NodeCount: uint32(count), Versions: versions}, nil
+	versions := lists.Map(write.Marks, func(m storage.Mark) uint64 { return storage.MarkHash(m.Value) })
+	return &dmtv1.WriteLoadsResponse{Versions: versions}, nil
 }
 
 // addCovers returns the record of a node with further covers.

@@ -1,6 +1,7 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -80,7 +81,8 @@ func (p *plan) claim(ctx context.Context) (source, error) {
 		var nodes []*dmtv1.NodeCovers
 		for _, i := range indexes {
 			if covers := p.nodes[i].newCovers(); len(covers) > 0 {
-				nodes = append(nodes, &dmtv1.NodeCovers{Node: f.nodes[i].node, Version: p.nodes[i].version, Covers: covers})
+				version := cmp.Or(p.versions[f.nodes[i]], p.nodes[i].version)
+				nodes = append(nodes, &dmtv1.NodeCovers{Node: f.nodes[i].node, Version: version, Covers: covers})
 			}
 		}
 		for chunk := range slices.Chunk(nodes, ledger.MaxNodes) {
@@ -115,5 +117,14 @@ func (p *plan) claim(ctx context.Context) (source, error) {
 
 	s := p.sourceWith(p.loaded, p.mergeCorrected())
 	requests[0].Records = append(slices.Clip(p.records), s.encode())
-	return s, p.write(ctx, requests[0])
+	err := p.write(ctx, requests[0])
+
+	if p.versions != nil {
+		for _, req := range requests {
+			for _, n := range req.GetNodes() {
+				p.versions[nodeKey{req.GetName(), n.GetNode()}] = n.GetVersion()
+			}
+		}
+	}
+	return s, err
 }

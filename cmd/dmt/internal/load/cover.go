@@ -26,6 +26,7 @@ const seamSeconds = 60
 
 // fileLabels describes the label sets of a file as a cover does.
 type fileLabels struct {
+	byMetric [][]uint64
 	constant []uint64
 	names    uint32
 }
@@ -34,11 +35,11 @@ func (n *rowNames) describeLabels() (d fileLabels) {
 	names := make(map[string]bool)
 	for i, m := range n.metrics {
 		metric := window.Metric(cmp.Or(m, n.metric))
+		d.byMetric = append(d.byMetric, ledger.HashLabels(metric))
 		if i == 0 {
-			d.constant = ledger.HashLabels(metric)
-		} else if len(d.constant) > 0 {
-			d.constant = ledger.Common(d.constant, ledger.HashLabels(metric))
+			d.constant = d.byMetric[0]
 		}
+		d.constant = ledger.Common(d.constant, d.byMetric[i])
 		for _, l := range metric.Labels() {
 			names[l.Name] = true
 		}
@@ -370,7 +371,7 @@ func (p *plan) findCover(r *row) fate {
 
 	var found [fateCount]bool
 	for _, c := range n.covers {
-		if !c.span.Overlaps(r.span()) {
+		if !c.span.Overlaps(r.span()) || len(c.GetLabels()) > 0 && ledger.Differ(c.GetLabels(), p.labels.byMetric[r.metric]) {
 			continue
 		}
 

@@ -121,6 +121,7 @@ func (p *plan) decideAll(ctx context.Context) error {
 				p.nodes[r.node].leftOut = append(p.nodes[r.node].leftOut, r.unix)
 			}
 		case earlier == isDeleted:
+			p.isReplaced = p.isReplaced || final == isCovered
 			p.segments[segmentOf(p.own, r)].deleted++
 		case earlier == isInDoubt:
 			p.segments[segmentOf(p.own, r)].inDoubt++

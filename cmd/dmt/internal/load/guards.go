@@ -12,13 +12,15 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/units"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
+	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
 // unitRecordID is the ID of a name's dmtv1.StatedUnit.
 const unitRecordID = 1
 
-// minUntimedRows is the size from which rule 7 applies to a file without times. A few bare numbers recur by chance.
-const minUntimedRows = 10
+// minValueChanges is how often the value must change for equal lines to prove a repeat (rule 7). With fewer changes, two nodes
+// or runs may agree by chance.
+const minValueChanges = 9
 
 func (f *loadFile) readingID() uint64 {
 	return xxhash.Sum64String(fmt.Sprint("reading ", f.metric, f.firstLineHash))
@@ -26,21 +28,33 @@ func (f *loadFile) readingID() uint64 {
 
 // checkReading refuses a file that begins with the lines of a load, and reads them otherwise (rule 7).
 func (p *plan) checkReading(ctx context.Context) error {
-	f, at := p.file, p.args.fileOptions.At
-	isUntimed := !at.IsZero() && f.earliestTime == at.Unix() && f.latestTime == at.Unix()
-
+	f := p.file
 	var earlier dmtv1.Reading
 	if err := decodeRecord(p.reading, &earlier); err != nil {
 		return err
 	}
 	rows, span := int(earlier.GetRows()), window.Span{From: earlier.GetFrom(), To: earlier.GetTo()}
 	isExpired := earlier.GetClockMs() < p.clockMs-storage.MarkMemory.Milliseconds()
-	if p.known > 0 || p.args.allowOverlap || earlier.GetSource() == f.sourceID() || isExpired || span.Empty() || isUntimed && rows < minUntimedRows {
+	if p.known > 0 || p.args.allowOverlap || earlier.GetSource() == f.sourceID() || isExpired || span.Empty() {
 		return nil
 	}
 
 	var sum uint64
-	if err := f.rows.each(ctx, 0, rows, func(r *row) error { sum += r.lineHash; return nil }); err != nil || sum != earlier.GetSum() {
+	var previous sketch.Number
+	changes := 0
+	err := f.rows.each(ctx, 0, rows, func(r *row) error {
+		sum += r.lineHash
+		if r.number > 1 && r.value != previous {
+			changes++
+		}
+		previous = r.value
+		return nil
+	})
+
+	// Times that the lines state and the flags have moved need no further proof.
+	at := p.args.fileOptions.At
+	isShifted := at.IsZero() && f.span.From != span.From
+	if err != nil || sum != earlier.GetSum() || changes < minValueChanges && !isShifted {
 		return err
 	}
 

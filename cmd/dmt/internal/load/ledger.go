@@ -104,27 +104,34 @@ func (l *loader) read(ctx context.Context, req *dmtv1.ReadLoadsRequest) (res *dm
 	return res, nil
 }
 
-// write changes the ledger, and gives the records their new versions.
+// write changes the ledger, and gives the nodes and records of the request their new versions.
 func (l *loader) write(ctx context.Context, req *dmtv1.WriteLoadsRequest) error {
-	res, err := callLedger(ctx, l, clienthook.RPC.WriteLoads, req)
-	switch written := int(res.GetNodeCount()); {
-	case err != nil:
-		return err
-	case res.GetHasChanged():
-		return errChanged
-	case written < len(req.GetNodes()):
-		if written == 0 {
-			return errors.New("decode response: the cluster has written no node")
+	for nodes := req.GetNodes(); ; {
+		part := &dmtv1.WriteLoadsRequest{Name: req.GetName(), Records: req.GetRecords(), Nodes: nodes, Common: req.GetCommon(), NodeCount: req.GetNodeCount()}
+		res, err := callLedger(ctx, l, clienthook.RPC.WriteLoads, part)
+		if err != nil {
+			return err
 		}
-		rest := proto.CloneOf(req)
-		rest.Nodes, rest.Records = rest.GetNodes()[written:], req.GetRecords()
-		return l.write(ctx, rest)
-	}
+		if res.GetHasChanged() {
+			return errChanged
+		}
 
-	for i := range min(len(req.GetRecords()), len(res.GetVersions())) {
-		req.Records[i].Version = res.GetVersions()[i]
+		versions := res.GetVersions()
+		if len(versions) == 0 {
+			return errors.New("decode response: the cluster has written nothing")
+		}
+		for ; len(nodes) > 0 && len(versions) > 0; nodes, versions = nodes[1:], versions[1:] {
+			nodes[0].Version = versions[0]
+		}
+		if len(nodes) > 0 {
+			continue
+		}
+
+		for i := range min(len(req.GetRecords()), len(versions)) {
+			req.Records[i].Version = versions[i]
+		}
+		return nil
 	}
-	return nil
 }
 
 // untilUnchanged repeats a function while it returns errChanged.

@@ -54,6 +54,7 @@ type plan struct {
 	segments      []segmentTally // for each of own's
 	coveredBy     string         // another file of the command that covers rows
 	coverHasHoles bool           // a load that covers rows had invalid or rejected ones
+	isReplaced    bool           // another load covers deleted rows
 	unitWarning   string
 	leavesOut     bool // a new row is neither sent nor stored
 
@@ -196,7 +197,7 @@ func (p *plan) makePlan(ctx context.Context) error {
 	if p.send.end > 0 {
 		p.loaded.Claim = p.newClaim()
 	}
-	if p.known == 0 && !f.HasSketches() && !p.isContended {
+	if p.known == 0 && !f.HasSketches() && f.RecordedSource() == "" && !p.isContended {
 		p.records = append(p.records, p.newReading())
 	}
 	return nil

@@ -90,6 +90,8 @@ func (p *plan) refuseCovered() error {
 		advice = "The cluster lacks at least " + gaps + " of them, which --only-new would skip too."
 	case p.values[isInBucket]+p.values[isBeside] > 0:
 		advice = "The cluster cannot tell which of them it has, so --only-new would skip any new ones too."
+	case p.isReplaced:
+		advice = "They were deleted, and that load came since. If it has replaced them, add --only-new."
 	case p.coverHasHoles:
 		advice = "That load had invalid or rejected rows, which --only-new would skip too: load them from the files that it has saved."
 	default:

@@ -34,7 +34,8 @@ type loadFile struct {
 	zeroCountRows int    // rows with the count 0, which rowCount excludes
 	content       contentID
 	// the hash of all rows except the last; set only if that has no newline, and so may be incomplete
-	cutContent []byte
+	cutContent  []byte
+	cutLineHash uint64 // of that last line
 
 	earliestTime, latestTime int64
 	span                     window.Span // of the rows that the cluster's retention and clock admit
@@ -252,10 +253,6 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 	if s.originalLines != nil {
 		s.hasOriginalLines = (s.hasOriginalLines || s.rowCount == 0) && s.originalLines[parsed.Line] > 0
 	}
-	if s.rowCount > 0 && rows.Unterminated() {
-		s.cutContent = new(s.hash.id())[:]
-	}
-
 	if e := parsed.Exported; e != nil && s.rowCount > 0 && e.RetryID != s.retryID {
 		return fmt.Errorf("line %d: refused values are joined with other lines: load each file that dmt load has saved on its own", parsed.Line)
 	}
@@ -264,6 +261,10 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 	r.lineHash = xxhash.Sum64String(rows.Text()) ^ s.seed
 	s.firstLineHash = cmp.Or(s.firstLineHash, r.lineHash)
 	s.lineHashSum += r.lineHash
+	if s.rowCount > 0 && rows.Unterminated() {
+		s.cutContent, s.cutLineHash = new(s.hash.id())[:], r.lineHash
+	}
+
 	s.hash.add(&r)
 	s.rows.add(&r)
 	s.rowCount++

@@ -116,25 +116,42 @@ func (p *plan) findOwn(ctx context.Context) error {
 		contentAt[end], hashed = hash.id(), end
 	}
 
-	isIncomplete := false
 	for _, loaded := range p.source.GetFiles() {
 		end := int(loaded.GetRows())
 		whole, cut := contentAt[end], contentAt[end-1]
 		isWhole := bytes.Equal(loaded.GetContent(), whole[:])
-		isCut := end <= f.rowCount && bytes.Equal(loaded.GetCutContent(), cut[:])
+		isCut := !isWhole && end <= f.rowCount && bytes.Equal(loaded.GetCutContent(), cut[:])
+		cutLine := 0
+		if isCut {
+			var err error
+			if cutLine, err = f.findCutLine(ctx, loaded); err != nil {
+				return err
+			}
+		}
 		isLonger := slices.Contains(loaded.GetEarlierContents(), shortID(f.content))
 
-		if (isWhole || isCut || isLonger) && loaded.GetRows() > p.own.GetRows() {
+		if (isWhole || cutLine > 0 || isLonger) && loaded.GetRows() > p.own.GetRows() {
 			p.own, p.known = loaded, min(f.rowCount, knownRows(loaded))
 			p.isOlderCopy = end > f.rowCount
-			isIncomplete = isCut && !isWhole
+			p.cutLine = cutLine
 		}
 	}
+	return nil
+}
 
-	if !isIncomplete {
+// findCutLine returns the line that has completed the last one of a loaded file. It returns 0 if that was complete, and has
+// moved down to make room for a row of another node or time.
+func (f *loadFile) findCutLine(ctx context.Context, loaded *dmtv1.LoadedFile) (line int, err error) {
+	var inPlace row
+	err = f.rows.each(ctx, int(loaded.GetRows())-1, f.rowCount, func(r *row) error {
+		if inPlace.number == 0 {
+			inPlace, line = *r, r.line
+		} else if r.line != inPlace.line && r.lineHash == loaded.GetCutLine() && (r.node != inPlace.node || r.unix != inPlace.unix) {
+			line = 0
+		}
 		return nil
-	}
-	return f.rows.each(ctx, int(p.own.GetRows())-1, int(p.own.GetRows()), func(r *row) error { p.cutLine = r.line; return nil })
+	})
+	return line, err
 }
 
 func newFileID() uint32 { return 1 + rand.Uint32N(math.MaxUint32) }
@@ -157,7 +174,8 @@ func (p *plan) describeLoadedFile() *dmtv1.LoadedFile {
 		loaded.EarlierContents = earlier[max(0, len(earlier)-maxEarlierContents):]
 	}
 	loaded.Rows = uint64(f.rowCount)
-	loaded.Content, loaded.CutContent = f.content[:], f.cutContent
+	loaded.Content = f.content[:]
+	loaded.CutContent, loaded.CutLine = f.cutContent, f.cutLineHash
 
 	// The ledger does not know which corrections an earlier release has loaded.
 	if f.RecordedSource() == "" {

@@ -149,8 +149,10 @@ type LoadedFile struct {
 	// A file of rejected rows, all of which are in Source.corrected.
 	HasOriginalLines bool `protobuf:"varint,9,opt,name=has_original_lines,json=hasOriginalLines,proto3" json:"has_original_lines,omitempty"`
 	// A release without a ledger has loaded the rows up to this line, which end at this time.
-	AdoptedLine   uint64 `protobuf:"varint,10,opt,name=adopted_line,json=adoptedLine,proto3" json:"adopted_line,omitempty"`
-	AdoptedTo     int64  `protobuf:"zigzag64,11,opt,name=adopted_to,json=adoptedTo,proto3" json:"adopted_to,omitempty"`
+	AdoptedLine uint64 `protobuf:"varint,10,opt,name=adopted_line,json=adoptedLine,proto3" json:"adopted_line,omitempty"`
+	AdoptedTo   int64  `protobuf:"zigzag64,11,opt,name=adopted_to,json=adoptedTo,proto3" json:"adopted_to,omitempty"`
+	// The hash of the last line, if there is cut_content.
+	CutLine       uint64 `protobuf:"fixed64,12,opt,name=cut_line,json=cutLine,proto3" json:"cut_line,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -258,6 +260,13 @@ func (x *LoadedFile) GetAdoptedLine() uint64 {
 func (x *LoadedFile) GetAdoptedTo() int64 {
 	if x != nil {
 		return x.AdoptedTo
+	}
+	return 0
+}
+
+func (x *LoadedFile) GetCutLine() uint64 {
+	if x != nil {
+		return x.CutLine
 	}
 	return 0
 }
@@ -665,7 +674,7 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\x06Source\x12(\n" +
 	"\x05files\x18\x01 \x03(\v2\x12.dmt.v1.LoadedFileR\x05files\x122\n" +
 	"\tcorrected\x18\x02 \x03(\v2\x14.dmt.v1.CorrectedRowR\tcorrected\x12\x1e\n" +
-	"\vis_only_new\x18\x03 \x01(\bR\tisOnlyNew\"\xfd\x02\n" +
+	"\vis_only_new\x18\x03 \x01(\bR\tisOnlyNew\"\x98\x03\n" +
 	"\n" +
 	"LoadedFile\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\aR\x02id\x12\x12\n" +
@@ -681,7 +690,8 @@ const file_dmt_v1_ledger_proto_rawDesc = "" +
 	"\fadopted_line\x18\n" +
 	" \x01(\x04R\vadoptedLine\x12\x1d\n" +
 	"\n" +
-	"adopted_to\x18\v \x01(\x12R\tadoptedTo\"m\n" +
+	"adopted_to\x18\v \x01(\x12R\tadoptedTo\x12\x19\n" +
+	"\bcut_line\x18\f \x01(\x06R\acutLine\"m\n" +
 	"\aSegment\x12\x10\n" +
 	"\x03end\x18\x01 \x01(\x04R\x03end\x12\x16\n" +
 	"\x06serial\x18\x02 \x01(\x03R\x06serial\x12\x18\n" +

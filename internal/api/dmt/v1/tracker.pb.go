@@ -1929,11 +1929,9 @@ type WriteLoadsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A record or a node has another version, so nothing was written.
 	HasChanged bool `protobuf:"varint,1,opt,name=has_changed,json=hasChanged,proto3" json:"has_changed,omitempty"`
-	// The number of nodes that were written, which is all or at least 128.
-	// The records are written only with the last.
-	NodeCount uint32 `protobuf:"varint,2,opt,name=node_count,json=nodeCount,proto3" json:"node_count,omitempty"`
-	// The new versions of the records.
-	Versions      []uint64 `protobuf:"fixed64,3,rep,packed,name=versions,proto3" json:"versions,omitempty"`
+	// The new versions of the nodes that were written, which are all or at least 128. The records are written only with the
+	// last node, and their versions follow.
+	Versions      []uint64 `protobuf:"fixed64,2,rep,packed,name=versions,proto3" json:"versions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1973,13 +1971,6 @@ func (x *WriteLoadsResponse) GetHasChanged() bool {
 		return x.HasChanged
 	}
 	return false
-}
-
-func (x *WriteLoadsResponse) GetNodeCount() uint32 {
-	if x != nil {
-		return x.NodeCount
-	}
-	return 0
 }
 
 func (x *WriteLoadsResponse) GetVersions() []uint64 {
@@ -17125,13 +17116,11 @@ const file_dmt_v1_tracker_proto_rawDesc = "" +
 	"\x05nodes\x18\x03 \x03(\v2\x12.dmt.v1.NodeCoversR\x05nodes\x12%\n" +
 	"\x06common\x18\x04 \x01(\v2\r.dmt.v1.CoverR\x06common\x12\x1d\n" +
 	"\n" +
-	"node_count\x18\x05 \x01(\rR\tnodeCount\"p\n" +
+	"node_count\x18\x05 \x01(\rR\tnodeCount\"Q\n" +
 	"\x12WriteLoadsResponse\x12\x1f\n" +
 	"\vhas_changed\x18\x01 \x01(\bR\n" +
-	"hasChanged\x12\x1d\n" +
-	"\n" +
-	"node_count\x18\x02 \x01(\rR\tnodeCount\x12\x1a\n" +
-	"\bversions\x18\x03 \x03(\x06R\bversions\"g\n" +
+	"hasChanged\x12\x1a\n" +
+	"\bversions\x18\x02 \x03(\x06R\bversions\"g\n" +
 	"\n" +
 	"LoadRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x06R\x02id\x12\x18\n" +
