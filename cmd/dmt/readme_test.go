@@ -238,7 +238,8 @@ func TestExamples_Work(t *testing.T) {
 	}
 	write("rtt.csv", "timestamp,node,value\n1795428060,web-1,3\n")
 	write("rtt.csv.gz", "timestamp,node,value\n1795428000,web-1,2\n")
-	write("a.csv", "when,host,us\n1795428000,web-1,2\n")
+	write("a.csv", "when,host,us\n1795428060,web-1,2\n")
+	write("rtt.log", "1795428120,4\n")
 	write("k6.csv", "metric_name,timestamp,metric_value,status\nhttp_req_duration,1795428000,12.5,200\n")
 	write("totals.csv", "timestamp,node,value,count\n1795428000,web-1,2,40\n")
 	write("b.csv", "when,host,us\n1795428000,web-2,3\n")

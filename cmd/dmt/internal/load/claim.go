@@ -58,6 +58,9 @@ func (p *plan) addToTrial() {
 	s := p.sourceWith(finished, p.mergeCorrected())
 	for _, record := range append(slices.Clip(p.records), s.encode()) {
 		p.trial.records[recordKey{p.file.nodes[0].name, record.GetId()}] = record
+		if record.GetId() == unitRecordID {
+			p.trial.unitOwner = p.file.name
+		}
 	}
 
 	p.trial.nameByFileID[p.loaded.GetId()] = p.file.name

@@ -92,7 +92,9 @@ func (p *plan) checkUnit() error {
 	switch {
 	case metric.Unit() != "":
 		owner, stated = "the label in --metric", units.Of("", metric.Unit())
-	case !p.nameHasValues && p.trial.records[recordKey{metric.Name(), unitRecordID}] == nil:
+	case p.trial.unitOwner != "":
+		owner = p.trial.unitOwner
+	case !p.nameHasValues:
 		stated = units.Unit{}
 	}
 

@@ -62,6 +62,7 @@ type trial struct {
 	records      map[recordKey]*dmtv1.LoadRecord
 	covers       map[nodeKey][]*dmtv1.Cover
 	nameByFileID map[uint32]string
+	unitOwner    string // the file that has stated the unit
 }
 
 type recordKey struct {

@@ -230,7 +230,7 @@ func (l *loader) planFile(ctx context.Context, f *loadFile, isContended bool) (p
 
 // planAll plans each file as if those before it had been loaded. A file without valid rows has no plan.
 func (l *loader) planAll(ctx context.Context) ([]*plan, error) {
-	l.trial = trial{make(map[recordKey]*dmtv1.LoadRecord), make(map[nodeKey][]*dmtv1.Cover), make(map[uint32]string)}
+	l.trial = trial{records: make(map[recordKey]*dmtv1.LoadRecord), covers: make(map[nodeKey][]*dmtv1.Cover), nameByFileID: make(map[uint32]string)}
 	defer func() { l.trial = trial{} }()
 
 	plans := make([]*plan, len(l.files))
