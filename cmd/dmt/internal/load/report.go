@@ -87,7 +87,7 @@ func (p *plan) refuseCovered() error {
 		advice = "Keep only the rows that the cluster lacks, and add --allow-overlap."
 	case p.values[isInGap] > 0:
 		gaps, _ := p.describeRows(isInGap)
-		advice = "The cluster lacks at least " + gaps + " of them, which --only-new would skip too."
+		advice = "Among them, the cluster lacks at least " + gaps + ", which --only-new would skip too."
 	case p.values[isInBucket]+p.values[isBeside] > 0:
 		advice = "The cluster cannot tell which of them it has, so --only-new would skip any new ones too."
 	case p.isReplaced:
