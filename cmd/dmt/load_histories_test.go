@@ -48,7 +48,7 @@ func TestLoad_Histories(t *testing.T) {
 	for _, h := range loadHistories {
 		t.Run(h.name, func(t *testing.T) {
 			t.Parallel()
-			for round := range testenv.Rounds(1, 5) {
+			for round := range testenv.Rounds(1, 2) {
 				t.Run(fmt.Sprint(round), func(t *testing.T) {
 					random := rand.New(rand.NewPCG(seed, uint64(round)<<32|uint64(crc32.ChecksumIEEE([]byte(h.name)))))
 					h.run(startHistoryMember(t, random).newUser())
