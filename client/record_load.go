@@ -308,7 +308,8 @@ func (l *Load) sendChunk(ctx context.Context) error {
 	}
 	l.chunkStartPosition += uint64(len(l.entryIndexByInput))
 	clear(l.entryIndexByRow)
-	l.chunkEntries, l.entryIndexByInput, l.chunkSize = nil, l.entryIndexByInput[:0], 0
+	l.chunkEntries = make([]loadEntry, 0, len(l.chunkEntries)) // batches in flight use the old ones
+	l.entryIndexByInput, l.chunkSize = l.entryIndexByInput[:0], 0
 	return nil
 }
 

@@ -7,6 +7,7 @@ func Elements(m protoreflect.Message) (n int) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		switch f := fields.Get(i); {
+		case f.Cardinality() != protoreflect.Repeated && f.Message() == nil, !m.Has(f):
 		case f.IsMap():
 			n += m.Get(f).Map().Len()
 		case f.IsList():
@@ -17,7 +18,7 @@ func Elements(m protoreflect.Message) (n int) {
 					n += Elements(list.Get(k).Message())
 				}
 			}
-		case f.Message() != nil && m.Has(f):
+		default:
 			n += Elements(m.Get(f).Message())
 		}
 	}
