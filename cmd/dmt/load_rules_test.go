@@ -465,6 +465,43 @@ func TestLoad_NeedsOnlyATokenThatMayWrite(t *testing.T) {
 	w.load("m", 600, "", o.file(a), "--label-column", "route", "--again")
 }
 
+// Only a delete of its own time makes a new file search for the markers of 0.11.0. Each load asks once for its own producer.
+func TestLoad_NewFileSearchesNoMarkers(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := loadTest{t: t, addr: addr}
+
+	later := randomRows("a", 2*time.Hour, 1)
+	o.load("m", 600, "", o.file(later))
+	o.deleteRows("m", later[0], later[60])
+
+	var calls atomic.Int64
+	counting := o.through(func(procedure string) bool {
+		if procedure == dmtv1connect.TrackerSettledProcedure {
+			calls.Add(1)
+		}
+		return true
+	})
+	counting.load("m", 600, "", o.file(randomRows("a", 4*time.Hour, 2)))
+	if got := calls.Load(); got != 1 {
+		t.Errorf("the load calls Settled %d times, want once", got)
+	}
+}
+
+// --judge-new-rows also applies beside --again: an invalid row fails only the first load.
+func TestLoad_AgainJudgesNewRows(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := loadTest{t: t, addr: addr}
+
+	rows := randomRows("a", time.Hour, 1)
+	file := o.file(rows[:300], []string{timeOfRow(rows[300]) + ",a,/cart,broken\n"}, rows[300:])
+	o.load("m", 600, "skipped 1 of 601 rows", file, "--judge-new-rows")
+	o.deleteRows("m", rows[0], rows[60])
+	o.load("m", 60, "", file, "--again", "--judge-new-rows")
+	o.load("m", 0, "skipped 1 of 601 rows", file, "--again")
+}
+
 // The covers of many nodes take several writes, and the command is cut off between them.
 func TestLoad_WideFileSurvivesAnInterruptedClaim(t *testing.T) {
 	t.Parallel()
@@ -479,6 +516,25 @@ func TestLoad_WideFileSurvivesAnInterruptedClaim(t *testing.T) {
 	o.load("m", 0, "an unfinished load", o.file(rows[1:]))
 	o.load("m", len(rows), "", o.file(rows))
 	o.load("m", 0, "", o.file(rows))
+}
+
+// The covers of a wide file are read and written by several requests at a time.
+func TestLoad_WideFileMeetsCoversOfAllNodes(t *testing.T) {
+	t.Parallel()
+	addr, _ := startSkewedServer(t)
+	o := loadTest{t: t, addr: addr}
+
+	const nodes = 6500 // four requests
+	start := time.Now().Unix()/60*60 - 600
+	sample := func(minute int64) (rows []string) {
+		for i := range nodes {
+			rows = append(rows, fmt.Sprintf("%d,n%d,/,%d\n", start+60*minute, i, minute))
+		}
+		return rows
+	}
+	o.load("m", 2*nodes, "", o.file(sample(0), sample(2)))
+	o.load("m", 0, fmt.Sprintf("%s more nodes", cli.WithThousands(nodes-10)), o.file(sample(1), sample(3)))
+	o.load("m", nodes, "", o.file(sample(2), sample(3)))
 }
 
 // A node of a wide load keeps only a few covers, and the others are joined.

@@ -1,26 +1,31 @@
 package load
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"iter"
 	"math"
 	"math/bits"
 	"slices"
+
+	"github.com/cespare/xxhash/v2"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/binread"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
-// A load reads the rows of a file several times. It parses them only once, because that is slow and the file may change.
+// A load reads the rows of a file several times. It keeps them, because parsing is slow and the file may change. Without room
+// for them, each pass parses the file again, and checks that it gives the same chunks.
 
 const (
 	// cacheChunkBytes is the size at which a chunk ends. A pass over the end of a file reads a whole one.
 	cacheChunkBytes = 256 << 10
 
-	// cacheMemoryBytes is the size above which the chunks go to a temporary file. Without room there, they stay in memory.
+	// cacheMemoryBytes is the size above which the chunks go to a temporary file.
 	cacheMemoryBytes = 8 << 20
 )
 
@@ -36,37 +41,45 @@ type rowCache struct {
 type cachedChunk struct {
 	rowsBefore, rowCount int
 
-	data      []byte // nil if the chunk is in the file
-	offset    int64
+	data      []byte // nil unless the chunk is in memory
+	offset    int64  // in the file
 	sizeBytes int
+	sum       uint64
 }
 
 // store copies the data of a chunk.
 func (c *rowCache) store(chunk *cachedChunk, data []byte) {
-	if c.memoryBytes >= cacheMemoryBytes && !c.isFull {
-		var err error
-		if c.file == nil {
-			c.file, err = fileops.CreateTempFile("dmt-rows-*")
-		}
-		if err == nil {
-			_, err = c.file.WriteAt(data, c.fileBytes)
-		}
-
-		c.isFull = err != nil
-		if !c.isFull {
-			chunk.offset, chunk.sizeBytes = c.fileBytes, len(data)
-			c.fileBytes += int64(len(data))
-			return
-		}
+	if c.memoryBytes < cacheMemoryBytes {
+		chunk.data = slices.Clone(data)
+		c.memoryBytes += len(data)
+		return
 	}
 
-	chunk.data = slices.Clone(data)
-	c.memoryBytes += len(data)
+	chunk.offset, chunk.sizeBytes = c.fileBytes, len(data)
+	chunk.sum = xxhash.Sum64(data)
+	if c.isFull {
+		return
+	}
+
+	var err error
+	if c.file == nil {
+		c.file, err = fileops.CreateTempFile("dmt-rows-*")
+	}
+	if err == nil {
+		_, err = c.file.WriteAt(data, c.fileBytes)
+	}
+	c.fileBytes += int64(len(data))
+
+	if err != nil {
+		c.isFull = true
+		c.close() // other programs may need the room
+	}
 }
 
 func (c *rowCache) close() {
 	if c.file != nil {
 		_ = c.file.Close() // its content is no longer needed
+		c.file = nil
 	}
 }
 
@@ -86,14 +99,19 @@ const (
 type cachedRows struct {
 	cache  *rowCache
 	chunks []cachedChunk
+	parse  iter.Seq2[*row, error] // returns the rows again, for a full cache
 
 	// These belong to the chunk that is being written.
-	open     cachedChunk
+	open cachedChunk
+	rowEncoder
+}
+
+type rowEncoder struct {
 	data     []byte
 	previous row
 }
 
-func (c *cachedRows) add(r *row) {
+func (c *rowEncoder) encode(r *row) {
 	head := int64(r.line-c.previous.line) << flagBits
 	value, isWhole := r.value.Int64()
 	switch {
@@ -111,7 +129,10 @@ func (c *cachedRows) add(r *row) {
 		c.data = binread.AppendBytes(c.data, r.sketch)
 	}
 	c.previous.line, c.previous.unix = r.line, r.unix
+}
 
+func (c *cachedRows) add(r *row) {
+	c.encode(r)
 	c.open.rowCount++
 	if len(c.data) >= cacheChunkBytes {
 		c.endChunk()
@@ -123,8 +144,7 @@ func (c *cachedRows) endChunk() {
 	c.chunks = append(c.chunks, c.open)
 
 	c.open = cachedChunk{rowsBefore: c.open.rowsBefore + c.open.rowCount}
-	c.data = c.data[:0]
-	c.previous = row{}
+	c.rowEncoder = rowEncoder{data: c.data[:0]}
 }
 
 // finish must follow the last add.
@@ -133,28 +153,59 @@ func (c *cachedRows) finish() {
 	c.data = nil
 }
 
+// parseChunks returns a function that encodes a chunk from the file again. It must be called in the order of the chunks.
+func (c *cachedRows) parseChunks(ctx context.Context) (encode func(cachedChunk) ([]byte, error), stop func()) {
+	next, stop := iter.Pull2(c.parse)
+	number := 0
+
+	return func(chunk cachedChunk) ([]byte, error) {
+		var again rowEncoder
+		for ; number < chunk.rowsBefore+chunk.rowCount; number++ {
+			r, err, ok := next()
+			if err = cmp.Or(err, ctx.Err()); err != nil {
+				return nil, err
+			}
+			if ok && number >= chunk.rowsBefore {
+				again.encode(r)
+			}
+		}
+
+		if xxhash.Sum64(again.data) != chunk.sum {
+			return nil, errors.New("the file has changed during the load, and TMPDIR has no room for a copy: repeat the command with the file as it was")
+		}
+		return again.data, nil
+	}, stop
+}
+
 // each visits the rows with a number above start and up to end, until visit fails. It reuses the row.
 func (c *cachedRows) each(ctx context.Context, start, end int, visit func(*row) error) error {
 	var buffer []byte
+	read := func(chunk cachedChunk) ([]byte, error) {
+		buffer = slices.Grow(buffer[:0], chunk.sizeBytes)[:chunk.sizeBytes]
+		_, err := c.cache.file.ReadAt(buffer, chunk.offset)
+		return buffer, err
+	}
+	if c.cache.isFull {
+		var stop func()
+		read, stop = c.parseChunks(ctx)
+		defer stop()
+	}
+
 	for _, chunk := range c.chunks {
 		if chunk.rowsBefore >= end || chunk.rowsBefore+chunk.rowCount <= start {
 			continue
 		}
-		if err := ctx.Err(); err != nil {
-			return err
-		}
 
-		if chunk.data == nil {
-			buffer = slices.Grow(buffer[:0], chunk.sizeBytes)[:chunk.sizeBytes]
-			if _, err := c.cache.file.ReadAt(buffer, chunk.offset); err != nil {
-				return fmt.Errorf("read the temporary copy of the rows: %w", err)
-			}
-			chunk.data = buffer
+		err := ctx.Err()
+		if err == nil && chunk.data == nil {
+			chunk.data, err = read(chunk)
+		}
+		if err != nil {
+			return fmt.Errorf("read the rows again: %w", err)
 		}
 
 		data, r := chunk.data, row{number: chunk.rowsBefore}
 		for r.number < min(end, chunk.rowsBefore+chunk.rowCount) {
-			var err error
 			data, err = r.decodeNext(data)
 			if err == nil && r.number > start {
 				err = visit(&r)

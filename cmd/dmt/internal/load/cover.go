@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sync/errgroup"
@@ -265,7 +264,7 @@ func (p *plan) isSeam(c *dmtv1.Cover) bool {
 	case p.args.onlyNew:
 		limit = 1
 	case c.GetIsOther():
-		tier, _ := p.tiers.Landing(later.From, time.Now().Unix())
+		tier, _ := p.tiers.Landing(later.From, p.clusterNow)
 		limit = min(limit, int64(tier.Width))
 	}
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -25,8 +26,10 @@ type deleteIndex struct {
 	byMetric  map[int][]*deleteGroup
 	ofAnyNode []*deleteGroup
 
-	bySeries  map[seriesKey][]*deleteGroup // a cache
-	anyLabels *deleteIndex                 // has the same deletes as if each selected its whole name
+	bySeries map[seriesKey][]*deleteGroup // a cache
+
+	// anyLabels returns the same deletes as if each selected its whole name. Only rows in empty buckets need them.
+	anyLabels func() *deleteIndex
 }
 
 // seriesKey is a node of the file with a metric. The empty metric stands for all label sets of the node's name.
@@ -63,10 +66,15 @@ func (l *loader) fetchDeletes(ctx context.Context, f *loadFile, span window.Span
 
 	found = slices.DeleteFunc(found, func(d *dmtv1.PastDelete) bool { return d.GetSerial() > last })
 	x, err := newDeleteIndex(f, found, false)
-	if err == nil {
-		x.anyLabels, err = newDeleteIndex(f, found, true)
+	if err != nil {
+		return nil, 0, err
 	}
-	return x, newest, err
+
+	x.anyLabels = sync.OnceValue(func() *deleteIndex {
+		wider, _ := newDeleteIndex(f, found, true) // x has decoded the same deletes
+		return wider
+	})
+	return x, newest, nil
 }
 
 func newDeleteIndex(f *loadFile, deletes []*dmtv1.PastDelete, ignoresLabels bool) (*deleteIndex, error) {
@@ -167,7 +175,7 @@ func (x *deleteIndex) newestOfAnyLabels(r *row) int64 {
 	if x.anyLabels == nil {
 		return 0
 	}
-	return x.anyLabels.newestWith("", r)
+	return x.anyLabels().newestWith("", r)
 }
 
 func (x *deleteIndex) search(series seriesKey, t int64, unlisted []*deleteGroup) (serial int64) {

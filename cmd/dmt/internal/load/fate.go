@@ -5,7 +5,7 @@ import (
 	"context"
 )
 
-// fate is what becomes of a row.
+// fate is the outcome of a load for one row.
 type fate int
 
 const (
@@ -34,7 +34,7 @@ func (p *plan) isCoverable(r *row) bool {
 	return p.admitted.Contains(r.unix) && !p.file.isRefused()
 }
 
-// earlierFate returns what the earlier loads of the file have made of a row, or isNew.
+// earlierFate returns the fate of a row in the earlier loads of the file, or isNew.
 func (p *plan) earlierFate(r *row) fate {
 	if corrected, ok := p.fateOfCorrected(r); ok {
 		return corrected

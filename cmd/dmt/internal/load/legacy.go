@@ -6,7 +6,6 @@ import (
 	stdhash "hash"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
@@ -136,17 +135,24 @@ func (l *loader) findLegacyLoads(ctx context.Context, f *loadFile) (found []lega
 }
 
 // mayHaveLegacyLoad reports whether a new file meets values that no record explains, or may have met them until a delete.
-func (p *plan) mayHaveLegacyLoad() bool {
+// Any other file is spared the search, which sends thousands of IDs.
+func (p *plan) mayHaveLegacyLoad(ctx context.Context) (bool, error) {
 	f := p.file
-	if p.own != nil || p.client == nil {
-		return false
+	meetsOthers := func(n nodePlan) bool { return slices.ContainsFunc(n.covers, (*cover).GetIsOther) }
+
+	switch {
+	case p.own != nil || p.client == nil:
+		return false, nil
+	case f.isRefused():
+		return !strings.Contains(f.source, "."), nil
+	case slices.ContainsFunc(p.nodes, meetsOthers):
+		return true, nil
+	case !p.hasRecentDelete:
+		return false, nil
 	}
-	if f.isRefused() {
-		return !strings.Contains(f.source, ".")
-	}
-	return p.hasRecentDelete || slices.ContainsFunc(p.nodes, func(n nodePlan) bool {
-		return slices.ContainsFunc(n.covers, func(c *cover) bool { return c.GetIsOther() })
-	})
+
+	err := p.needDeletes(ctx, 0)
+	return err == nil && !p.deletes.isEmpty(), err
 }
 
 // fetchLegacySegment returns the outcome of a load as far as its markers tell it.
@@ -171,8 +177,8 @@ func (l *loader) fetchLegacySegment(ctx context.Context, load legacyLoad) (*dmtv
 
 // adoptLegacyLoad enters the loads of 0.11.0 in the ledger, and then returns errChanged. It returns nil if there are none.
 func (p *plan) adoptLegacyLoad(ctx context.Context) error {
-	if !p.mayHaveLegacyLoad() {
-		return nil
+	if may, err := p.mayHaveLegacyLoad(ctx); !may {
+		return err
 	}
 	f := p.file
 	found, err := p.findLegacyLoads(ctx, f)
@@ -222,7 +228,7 @@ func (p *plan) adoptLegacyLoad(ctx context.Context) error {
 	p.loaded.AdoptedTo = p.fileSpan.To
 
 	// A delete before the upgrade has no serial, so only an empty bucket shows it.
-	keptFrom := cutoffOfRules(p.retentionRules, f.nodes[0].name, time.Now().Add(window.MaxFuture).Unix())
+	keptFrom := cutoffOfRules(p.retentionRules, f.nodes[0].name, p.clockMs/1000+maxFutureSeconds)
 	err = f.rows.each(ctx, 0, last.end, func(r *row) error {
 		s := p.loaded.GetSegments()[segmentOf(p.loaded, r)]
 		isMissing := p.isCoverable(r) && r.unix >= keptFrom && !spanset.Overlaps(p.nodes[r.node].filled, r.span())

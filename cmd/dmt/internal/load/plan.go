@@ -18,7 +18,7 @@ import (
 
 var allTime = window.Span{From: window.MinTime, To: window.MaxTime}
 
-// plan says what a load does with each row of a file, and how it changes the ledger.
+// plan holds the fate of each row of a file, and the changes to the ledger.
 type plan struct {
 	*loader
 	file *loadFile

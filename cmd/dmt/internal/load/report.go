@@ -53,7 +53,7 @@ func (p *plan) describeSpan(s window.Span) string {
 	return fmt.Sprintf("from %s to %s", p.args.Time(s.From), p.args.Time(s.To-1))
 }
 
-// refuseCovered returns the error for covered rows, unless the flags say what to do with them.
+// refuseCovered returns the error for covered rows, unless a flag skips or stores them.
 func (p *plan) refuseCovered() error {
 	fates := []fate{isCovered, isUnfinished, isInGap, isInBucket}
 
@@ -114,7 +114,7 @@ type valueTally struct {
 	hasLostRejections bool // the cause of a doubt
 }
 
-// report prints what has become of the rows that a plan does not simply send, and adds them to the totals.
+// report prints the fates of the rows that a plan does not simply send, and adds them to the totals.
 func (p *plan) report() {
 	f, t := p.file, &p.tally
 	say := func(when fate, format string) {

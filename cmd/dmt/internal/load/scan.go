@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"path"
 	"time"
 
@@ -177,7 +178,8 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile) (form string, warnin
 	defer bar.Finish()
 
 	f.earliestTime, f.latestTime = window.MaxTime, window.MinTime
-	s := fileScan{loadFile: f, loader: l, hash: newContentHash(&f.rowNames, l.metric), seed: uint64(f.ValueColumn())}
+	s := fileScan{loadFile: f, loader: l, hash: newContentHash(&f.rowNames, l.metric)}
+	f.rows.parse = l.parseAgain(f)
 
 	// Another program may have cut the stream within a line, and the next load gets all of it.
 	skipsCutLine, hasCutLine := l.args.onlyNew && f.name == "-", false
@@ -216,13 +218,50 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile) (form string, warnin
 	return "", nil, ctx.Err()
 }
 
+// hashLine returns the hash of the row that was just read. The lines of two columns differ.
+func (f *loadFile) hashLine(rows *datafile.Reader) uint64 {
+	return xxhash.Sum64String(rows.Text()) ^ uint64(f.ValueColumn())
+}
+
+// parseAgain returns the valid rows of a file that has been scanned.
+func (l *loader) parseAgain(f *loadFile) iter.Seq2[*row, error] {
+	return func(yield func(*row, error) bool) {
+		rows, err := f.Rows(io.Discard)
+		if err != nil {
+			yield(nil, err)
+			return
+		}
+		defer func() { _ = rows.Close() }() // the sums of the chunks vouch for the rows
+
+		for {
+			parsed, err := rows.Read()
+			if _, isRejected := errors.AsType[*datafile.RejectedRow](err); isRejected {
+				continue
+			}
+			if errors.Is(err, io.EOF) {
+				return
+			}
+			if err != nil {
+				yield(nil, err)
+				return
+			}
+
+			parsed.Node = l.knownNodes.chooseNode(&parsed)
+			r := f.convert(&parsed)
+			r.lineHash = f.hashLine(rows)
+			if !yield(&r, nil) {
+				return
+			}
+		}
+	}
+}
+
 // fileScan collects the results of a scan.
 type fileScan struct {
 	*loadFile
 	loader *loader
 	hash   *contentHash
 
-	seed     uint64 // keeps the lines of two columns apart
 	keptNode string
 }
 
@@ -258,7 +297,7 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 	}
 
 	r := s.convert(parsed)
-	r.lineHash = xxhash.Sum64String(rows.Text()) ^ s.seed
+	r.lineHash = s.hashLine(rows)
 	s.firstLineHash = cmp.Or(s.firstLineHash, r.lineHash)
 	s.lineHashSum += r.lineHash
 	if s.rowCount > 0 && rows.Unterminated() {
