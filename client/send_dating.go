@@ -70,7 +70,14 @@ func guessDating(d *delta) dating {
 // dateWaitingDeltas dates the pending deltas once the offset is known. The caller holds sender.mu.
 func (s *sender) dateWaitingDeltas() {
 	offset := s.nodeClock.offset
-	s.shiftDeltas(undated, offset, s.nodeClock.datingByOffset())
+	for d := range s.listUncertainDeltas(undated) {
+		if skipped := s.nodeClock.skippedSteps[d]; skipped > 0 && offset < 0 {
+			// Like a step back, the offset may undo a step forward with which d has not moved.
+			s.shiftDelta(d, min(0, offset+skipped), dated)
+		} else {
+			s.shiftDelta(d, offset, s.nodeClock.datingByOffset())
+		}
+	}
 
 	// The clock may have been different before the restart, so recovered values move only if their time is impossible.
 	now := s.now().Add(offset)

@@ -156,6 +156,22 @@ func TestDating_ValuesLandInTheirTrueBuckets(t *testing.T) {
 			d.setClock(wrongBy)
 			d.record()
 		})
+		runDatingTest(t, fmt.Sprint("set wrong before the first contact by ", wrongBy), 3, func(d *datingTest) {
+			d.setOutage(true)
+			d.boot(0)
+			d.record()
+			d.setClock(wrongBy)
+			d.record()
+		})
+		runDatingTest(t, fmt.Sprint("set ahead in an outage, and then wrong by ", wrongBy), 3, func(d *datingTest) {
+			d.setOutage(true)
+			d.boot(0)
+			d.record()
+			d.setClock(2 * time.Hour)
+			d.record()
+			d.setClock(wrongBy)
+			d.record()
+		})
 		runDatingTest(t, fmt.Sprint("corrected from ", wrongBy), 3, func(d *datingTest) {
 			d.boot(wrongBy)
 			d.record()
