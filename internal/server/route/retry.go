@@ -15,6 +15,10 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/api"
 )
 
+// maxForeignRetryMs bounds the wait that a foreign route asks for. An OTLP exporter has 10 s for all attempts, and drops
+// its data at once if the wait exceeds the time that is left. A smaller bound would undo the back-off in an overload.
+const maxForeignRetryMs = 5000
+
 // WithRetryHints adds the standard retry hints to a retryable error: the Retry-After header, and
 // for gRPC a RetryInfo detail. A permanent error is returned unchanged.
 //
@@ -36,6 +40,7 @@ func WithRetryHints(ctx context.Context, request http.Header, err *connect.Error
 	code := err.Code()
 	if FromContext(ctx).IsForeign {
 		code = connect.CodeUnavailable
+		ms = min(ms, maxForeignRetryMs)
 	}
 
 	// Add the hints to a copy of the error. Requests that were forwarded together share one error

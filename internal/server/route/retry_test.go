@@ -58,3 +58,17 @@ func TestRetryHints_ReachGRPCClients(t *testing.T) {
 	f(connect.NewError(connect.CodeUnavailable, errors.New("no detail")), api.ShortRetryMs*time.Millisecond, "1")
 	f(api.Error(connect.CodeResourceExhausted, api.Detail(api.ReasonTooLarge, "", ""), "permanent"), 0, "")
 }
+
+func TestWithRetryHints_LeavesAnExporterTimeToRetry(t *testing.T) {
+	full := api.Error(connect.CodeResourceExhausted, api.ErrorDetail{Reason: api.ReasonDiskFull, RetryAfterMs: 10_000}, "full")
+	for isForeign, want := range map[bool]time.Duration{true: 5 * time.Second, false: 10 * time.Second} {
+		ctx := NewContext(t.Context(), &Route{IsForeign: isForeign})
+		got := WithRetryHints(ctx, http.Header{"Content-Type": {"application/grpc"}}, full)
+
+		v, _ := got.Details()[1].Value()
+		info, _ := v.(*errdetails.RetryInfo)
+		if header := got.Meta().Get("Retry-After"); header+"s" != want.String() || info.GetRetryDelay().AsDuration() != want {
+			t.Errorf("foreign %v: Retry-After %q and RetryInfo %v, want %v", isForeign, header, info, want)
+		}
+	}
+}
