@@ -138,6 +138,12 @@ func TestOTLP_Encodings(t *testing.T) {
 		}
 		f(protobuf, "", refused, 200, "send a histogram")
 
+		weights, err := proto.Marshal(exportOf("web-1", "weights", delta, now.Add(-time.Second), now, 1<<39))
+		if err != nil {
+			t.Fatal(err)
+		}
+		f(protobuf, "", weights, 200, `refused 1 point of "weights"`)
+
 		a, err := c.Client().Query(t.Context(), window.Query{Metric: `lat{route="/cart"}`})
 		if err != nil || a.Count() != 4*3 {
 			t.Errorf("%d values, %v, want 12", a.Count(), err)
@@ -308,4 +314,37 @@ func h2cClient(t testing.TB) *http.Client {
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport}
+}
+
+func TestOTLP_PointsWaitForTheClockOfALeaderThatHasJustStarted(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		clock := newAdjustableClock()
+		clock.advance(-3 * time.Hour)
+		c := startCluster(t, 2, clock.clusterOptions())
+		began := time.Now()
+
+		f := func(wantStatus int, want string, times ...time.Time) {
+			t.Helper()
+			data := new(metrics.MetricsData)
+			for _, at := range times {
+				proto.Merge(data, exportOf("web-1", "m", metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA, at.Add(-time.Second), at, 1))
+			}
+			body, err := protojson.Marshal(data)
+			status, response := postExport(t, c.Addr(c.Follower()), "application/json", "", body)
+			if err != nil || status != wantStatus || !strings.Contains(response, want) {
+				t.Errorf("export of %v: %d %q, %v, want %d %q", times, status, response, err, wantStatus, want)
+			}
+		}
+		f(503, "correct the clock", began)
+
+		clock.advance(3 * time.Hour)
+		time.Sleep(15 * time.Second)
+		f(200, "{}", began)
+
+		tomorrow := began.Add(24 * time.Hour)
+		f(200, "refused 1 point", began, tomorrow)
+		time.Sleep(10 * time.Minute)
+		f(200, "refused 1 point", tomorrow)
+	})
 }

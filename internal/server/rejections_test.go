@@ -61,6 +61,7 @@ func TestRejections_AreCountedOnTheReceivingMember(t *testing.T) {
 			res.Body.Close()
 		}
 		const protobuf = "application/x-protobuf"
+		time.Sleep(10 * time.Minute) // a new leader would make points from the future wait
 		tomorrow := time.Now().Add(24 * time.Hour)
 		export, err := proto.Marshal(exportOf("a", "m", metrics.AggregationTemporality_AGGREGATION_TEMPORALITY_DELTA, time.Now(), tomorrow, 1))
 		if err != nil {

@@ -55,16 +55,21 @@ func (in *Ingester) checkClocks(v *validate.Validator, report *dmtv1.ClockReport
 			if !mustWait || window.CheckNode(e.GetNode()) != nil {
 				continue
 			}
-
-			text := fmt.Sprintf("the cluster's clock is %s, but that of the node %q is %s, so its values wait: correct the clock that is wrong",
-				window.FormatTime(logClock.Unix()), e.GetNode(), window.FormatTime(senderClock.Unix()))
-			in.clockAlarm.Store(&clockAlarm{text: text, raisedAt: time.Now(), logClock: logClock})
-
-			detail := api.ErrorDetail{Reason: api.ReasonClocksDiffer, RetryAfterMs: api.ShortRetryMs}
-			return api.Error(connect.CodeResourceExhausted, detail, "%s", text)
+			return in.RaiseClockAlarm(e.GetNode(), senderClock)
 		}
 	}
 	return nil
+}
+
+// RaiseClockAlarm raises the alarm clocks_differ, and returns the temporary error that makes the node's write wait.
+func (in *Ingester) RaiseClockAlarm(node string, senderClock time.Time) error {
+	logClock := time.UnixMilli(in.Node.ClockMs())
+	text := fmt.Sprintf("the cluster's clock is %s, but that of the node %q is %s, so its values wait: correct the clock that is wrong",
+		window.FormatTime(logClock.Unix()), node, window.FormatTime(senderClock.Unix()))
+	in.clockAlarm.Store(&clockAlarm{text: text, raisedAt: time.Now(), logClock: logClock})
+
+	detail := api.ErrorDetail{Reason: api.ReasonClocksDiffer, RetryAfterMs: api.ShortRetryMs}
+	return api.Error(connect.CodeResourceExhausted, detail, "%s", text)
 }
 
 // ClockAlarms returns the alarm clocks_differ while writes wait for the log clock.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"slices"
+	"time"
 
 	"connectrpc.com/connect"
 
@@ -56,6 +58,27 @@ func OTLP(o otlp.Options, m *metrics.Metrics) Protocol {
 	}
 }
 
+// bootClockPeriod is how long after its start a member doubts its own clock. With a shorter period, a slow time server
+// costs deltas. With a longer one, a sender that is ahead fills the queue of a Collector for longer.
+const bootClockPeriod = 10 * time.Minute
+
+// checkBootClock returns a temporary error if all points are too new for a leader that has just started. Without a
+// battery clock, it is behind until it reaches a time server, and a rejection would destroy the deltas.
+func (rc *Receiver) checkBootClock(points []intake.Point) error {
+	if len(points) == 0 || time.Since(rc.startedAt) > bootClockPeriod {
+		return nil
+	}
+
+	v, err := rc.core.NewValidator()
+	if err != nil || v.ClockUnsynced { // the commit waits for an unsynchronised clock
+		return err
+	}
+	if slices.ContainsFunc(points, func(p intake.Point) bool { return !v.IsTooNew(bucketStartOf(&v, p)) }) {
+		return nil
+	}
+	return rc.core.RaiseClockAlarm(points[0].Node, time.Unix(0, points[0].At))
+}
+
 // describeMislabelledExport returns a clause for the error if a payload contradicts its headers, or else "".
 func describeMislabelledExport(p Payload) string {
 	switch {
@@ -105,6 +128,7 @@ type otlpReport struct {
 
 func (r *otlpReport) Finish() []byte {
 	r.metrics.ObserveOTLP(r.pointCount-r.RejectedCount(), r.RejectedCount(), r.Ignored)
+	r.RejectIgnored()
 	return r.Encode(r.format)
 }
 

@@ -106,6 +106,12 @@ func (rc *Receiver) commitPoints(ctx context.Context, token string, points []int
 			return denied
 		})
 	}
+	if _, isOTLP := report.(*otlpReport); isOTLP {
+		if err := rc.checkBootClock(points); err != nil {
+			return err
+		}
+	}
+
 	rc.recordArrivals(points)
 	c.enqueueByStream(points)
 	for len(c.pendingUpdates) > 0 {

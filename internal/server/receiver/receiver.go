@@ -8,6 +8,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
@@ -42,6 +43,7 @@ type Receiver struct {
 	Config
 	core            *ingest.Ingester
 	protocolsByName map[string]Protocol // read-only once requests are served
+	startedAt       time.Time
 
 	layouts     layoutCache
 	monitor     stream.Monitor
@@ -63,6 +65,7 @@ func New(core *ingest.Ingester, cfg Config) *Receiver {
 	rc := &Receiver{
 		Config:          cfg,
 		core:            core,
+		startedAt:       time.Now(),
 		protocolsByName: make(map[string]Protocol),
 		pending:         pendingList{sessionLock: make(chan struct{}, 1), syncs: make(chan pendingSync)},
 		seriesTable:     remotewrite.SeriesTable{MaxBytes: cmp.Or(cfg.AssemblyBytes, assembly.DefaultMaxBytes) / seriesTableDivisor},

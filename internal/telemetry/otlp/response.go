@@ -85,6 +85,21 @@ func (r *Response) rejectPoint(metric string, p outcome.Point, rejection *intake
 	}
 }
 
+// RejectIgnored adds the histogram points that the outcomes list as ignored, unless dmt never takes their metric. Call it
+// once, after all outcomes are recorded.
+func (r *Response) RejectIgnored() {
+	for key, s := range r.outcomes.Summaries() {
+		if key.Kind != outcome.Ignored || s.Reason == intake.ReasonIgnoredName || s.Reason == reasonLongTaskTimer {
+			continue
+		}
+
+		r.numRejected += s.Points
+		if !r.addRejectionOrWarning(rejectionOrWarning{true, *intake.NewRejection(key.Code, s.Reason.Remedy), key.Name, false, s.Points}) {
+			r.numRejectedWithoutMessage += s.Points
+		}
+	}
+}
+
 func (r *Response) addWarning(metric string, points uint64, warning *intake.Rejection) {
 	r.addRejectionOrWarning(rejectionOrWarning{false, *warning, metric, false, points})
 }

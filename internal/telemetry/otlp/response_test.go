@@ -77,3 +77,18 @@ func TestFormatOf(t *testing.T) {
 	f("text/plain", 0, false)
 	f("", 0, false)
 }
+
+func TestResponse_RejectsIgnoredPointsUnlessTheirMetricIsNeverTaken(t *testing.T) {
+	for reason, want := range map[outcome.Reason]uint64{
+		stream.ReasonLate: 2, stream.ReasonImplausibleRate: 2,
+		stream.ReasonRepeated: 0, intake.ReasonIgnoredName: 0, reasonLongTaskTimer: 0,
+	} {
+		var r Response
+		r.Outcomes().Add(reason, outcome.Point{Metric: "m"})
+		r.Outcomes().Add(reason, outcome.Point{Metric: "m"})
+		r.RejectIgnored()
+		if r.RejectedCount() != want || strings.Contains(r.Text(), reason.Remedy) != (want > 0) {
+			t.Errorf("%s: %d rejected, %q, want %d", reason.Code, r.RejectedCount(), r.Text(), want)
+		}
+	}
+}

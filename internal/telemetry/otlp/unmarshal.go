@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
+	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
 
@@ -23,6 +24,9 @@ const (
 	// maxDepth limits the nesting of messages, and so the stack depth. The attributes of an
 	// exemplar are at depth 9.
 	maxDepth = 100
+
+	// scopeDepth is the depth of ScopeMetrics, the innermost message that holds whole metrics.
+	scopeDepth = 3
 
 	// maxPackedFields limits the packed fields of one point, which normally has two. Unmarshal
 	// copies the whole list for each field that extends it, which takes quadratic time.
@@ -39,7 +43,7 @@ func unmarshal(body []byte, f Format, memory *intake.MemoryEstimate, response *R
 	}
 
 	var packedFields int
-	if err := estimateDecodedSize(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields); err != nil {
+	if err := estimateDecodedSize(memory, body, data.ProtoReflect().Descriptor(), 1, &packedFields, response); err != nil {
 		return nil, err
 	}
 	if (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(body, data) == nil {
@@ -68,11 +72,12 @@ func unmarshalJSON(body []byte, data *metrics.MetricsData, memory *intake.Memory
 	return unmarshalValidJSON(repaired, data, response)
 }
 
-// dataPointsPattern matches the start of a list of points in JSON, however its sender spells the field.
-var dataPointsPattern = lazy.Regexp(`(?i)"data_?points"\s*:\s*\[\s*\{`)
+// dataPointsPattern matches the start of a list of points in JSON, even if its key is misspelt as datapoints or Points.
+// It begins with a literal, because a search that ignores case is slower than the decoding.
+var dataPointsPattern = lazy.Regexp(`oints"\s*:\s*\[\s*\{`)
 
-// unmarshalValidJSON skips unknown fields, as OTLP requires. If no metric remains, the response names such a field. If the
-// skipped fields have held all points of the export, that is an error, so that the loss is listed.
+// unmarshalValidJSON skips unknown fields, as OTLP requires. The response names such a field if points were skipped,
+// or if a histogram or the whole export is left empty. If all points were skipped, that is an error.
 func unmarshalValidJSON(body []byte, data *metrics.MetricsData, response *Response) error {
 	strictErr := protojson.UnmarshalOptions{RecursionLimit: maxDepth}.Unmarshal(body, data)
 	if strictErr == nil {
@@ -80,26 +85,41 @@ func unmarshalValidJSON(body []byte, data *metrics.MetricsData, response *Respon
 	}
 
 	err := protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: maxDepth}.Unmarshal(body, data)
-	if err != nil || hasMetrics(data) {
+	if err != nil {
 		return err
 	}
 
-	if dataPointsPattern().Match(body) {
-		return fmt.Errorf("its points are not in resourceMetrics[].scopeMetrics[].metrics: %w", strictErr)
+	const pointsPath = "resourceMetrics[].scopeMetrics[].metrics[].TYPE.dataPoints"
+	sent := len(dataPointsPattern().FindAllIndex(body, -1))
+	decoded, isAnyEmpty := countPointLists(data)
+	switch {
+	case sent > 0 && decoded == 0:
+		return fmt.Errorf("its points are not in %s: %w", pointsPath, strictErr)
+	case sent > decoded:
+		response.exportWarning = fmt.Sprintf("skipped the points that are not in %s: %v", pointsPath, strictErr)
+		response.outcomes.Add(outcome.Rejection("unknown_field", response.exportWarning), outcome.Point{})
+	case isAnyEmpty:
+		response.exportWarning = fmt.Sprintf("the export or a histogram is empty, and a field was skipped: %v", strictErr)
 	}
-	response.exportWarning = fmt.Sprintf("the export has no metrics, and a field that was skipped: %v", strictErr)
 	return nil
 }
 
-func hasMetrics(data *metrics.MetricsData) bool {
+// countPointLists returns the number of metrics that have points. It also reports whether a histogram has no points,
+// or the export no metrics.
+func countPointLists(data *metrics.MetricsData) (lists int, isAnyEmpty bool) {
+	hasMetrics := false
 	for _, r := range data.GetResourceMetrics() {
 		for _, s := range r.GetScopeMetrics() {
-			if len(s.GetMetrics()) > 0 {
-				return true
+			for _, m := range s.GetMetrics() {
+				hasMetrics = true
+				points := len(m.GetHistogram().GetDataPoints()) + len(m.GetExponentialHistogram().GetDataPoints()) +
+					len(m.GetGauge().GetDataPoints()) + len(m.GetSum().GetDataPoints()) + len(m.GetSummary().GetDataPoints())
+				lists += min(1, points)
+				isAnyEmpty = isAnyEmpty || points == 0 && (m.GetHistogram() != nil || m.GetExponentialHistogram() != nil)
 			}
 		}
 	}
-	return false
+	return lists, isAnyEmpty || !hasMetrics
 }
 
 // contentOfField returns the content of a length-delimited field that protowire.ConsumeField has validated.
@@ -111,8 +131,9 @@ func contentOfField(field []byte) []byte {
 
 // estimateDecodedSize estimates the memory that the protobuf message b will need once it is
 // decoded, and adds it to the given estimate. d describes the message. *packedFields counts the
-// packed repeated fields of the current data point, to enforce maxPackedFields.
-func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int) error {
+// packed repeated fields of the current data point, to enforce maxPackedFields. It reports to response
+// any unknown field that may hold metrics, such as the obsolete instrumentation_library_metrics.
+func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect.MessageDescriptor, depth int, packedFields *int, response *Response) error {
 	if depth > maxDepth {
 		return errors.New("protobuf messages are nested too deeply")
 	}
@@ -128,12 +149,14 @@ func estimateDecodedSize(memory *intake.MemoryEstimate, b []byte, d protoreflect
 		}
 		b = b[size:]
 		switch f := fields.ByNumber(number); {
+		case f == nil && depth <= scopeDepth && len(content) > 0 && response.exportWarning == "":
+			response.exportWarning = fmt.Sprintf("skipped the unknown field %d of %s, and any points in it", number, d.Name())
 		case f == nil:
 		case f.Message() != nil:
 			if f.IsList() && f.Name() == "data_points" {
 				*packedFields = 0
 			}
-			if err := estimateDecodedSize(memory, content, f.Message(), depth+1, packedFields); err != nil {
+			if err := estimateDecodedSize(memory, content, f.Message(), depth+1, packedFields, response); err != nil {
 				return err
 			}
 		case f.IsPacked() && wireType == protowire.BytesType:

@@ -139,3 +139,41 @@ func TestDecode_RejectsUnknownFieldsOnlyIfTheyHoldAllPoints(t *testing.T) {
 		t.Errorf("Decode(%s) = %v, want an error that names the field", obsolete, err)
 	}
 }
+
+func TestDecode_ReportsSkippedPointsBesideOthers(t *testing.T) {
+	f := func(second, wantText string, wantLoss bool) {
+		t.Helper()
+		body := `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"a","gauge":{"dataPoints":[{}]}},` + second + `]}]}]}`
+		_, response, err := Decode([]byte(body), JSON, Options{})
+		if err != nil {
+			t.Fatalf("Decode(%s) = %v", body, err)
+		}
+
+		text, hasLoss := response.Text(), len(response.Outcomes().Summaries()) > 0
+		if !strings.Contains(text, wantText) || wantText == "" && text != "" || hasLoss != wantLoss {
+			t.Errorf("Decode(%s) reports %q and a loss %v, want %q and %v", body, text, hasLoss, wantText, wantLoss)
+		}
+	}
+	f(`{"name":"b","histogram":{"datapoints":[{}]}}`, "datapoints", true)
+	f(`{"name":"b","gauge":{"DataPoints": [ {}]}}`, "DataPoints", true)
+	f(`{"name":"b","histogram":{"samples":[{}]}}`, "samples", false)
+	f(`{"name":"b","later":1,"description":"\"dataPoints\":[{","sum":{"data_points":[{}]}}`, "", false)
+
+	const alone = `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","histogram":{"datapoints":[{}]}}]}]}]}`
+	if _, _, err := Decode([]byte(alone), JSON, Options{}); err == nil || !strings.Contains(err.Error(), "datapoints") {
+		t.Errorf("Decode(%s) = %v, want an error that names the field", alone, err)
+	}
+}
+
+func TestDecode_ReportsProtobufFieldsThatMayHoldMetrics(t *testing.T) {
+	f := func(want string, path ...protowire.Number) {
+		t.Helper()
+		_, response, err := Decode(nest(nest([]byte("m"), 2, 1), path...), Protobuf, Options{})
+		if err != nil || !strings.Contains(response.Text(), want) || want == "" && response.Text() != "" {
+			t.Errorf("Decode(field %v) = %+v, %v, want the warning %q", path, response, err, want)
+		}
+	}
+	f("field 1000 of ResourceMetrics", 1, 1000)
+	f("field 9 of ScopeMetrics", 1, 2, 9)
+	f("", 1, 2, 2, 5, 99) // in a gauge
+}
