@@ -108,6 +108,10 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	if err != nil {
 		return err
 	}
+	secret, err := member.DefaultSecret(logger)
+	if err != nil {
+		return err
+	}
 	listeners, err := a.listen(ctx)
 	if err != nil {
 		return err
@@ -118,7 +122,7 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	}
 
 	// All servers share the memory of this process.
-	shared := server.Options{Logger: logger}
+	shared := server.Options{Logger: logger, DefaultSecret: secret}
 	member.LimitMemory(&shared)
 	shared.QueryBudget = server.NewQueryBudget(ctx, shared)
 

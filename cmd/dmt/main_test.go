@@ -49,10 +49,18 @@ func TestMain(m *testing.M) {
 	if filepath.Base(os.Args[0]) != "dmt" { // child commands inherit the timeout, unless a test overrides it
 		cli.Must(os.Setenv("DMT_TIMEOUT", testTimeout.String()))
 	}
-	testscript.Main(m, map[string]func(){
+	testscript.Main(withOwnConfigDir{m}, map[string]func(){
 		"dmt": mainWithoutProgress, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer, "fake-prometheus": mainFakePrometheus,
 		"dmt-terminal": mainOnTerminal,
 	})
+}
+
+// withOwnConfigDir keeps the default member secret of the tests out of the user's configuration directory.
+type withOwnConfigDir struct{ *testing.M }
+
+func (m withOwnConfigDir) Run() int {
+	defer testenv.OwnConfigDir()()
+	return m.M.Run()
 }
 
 func mainWithoutProgress() { runProcess(0) }
@@ -115,6 +123,7 @@ func setupScript(env *testscript.Env) error {
 	env.Setenv("DMT_MAX_ROUND_TRIP", testRoundTrip.String())
 	env.Setenv("DMT_TIMEOUT", testTimeout.String())
 	env.Setenv("TZ", "UTC")
+	env.Setenv("XDG_CONFIG_HOME", os.Getenv("XDG_CONFIG_HOME"))
 	env.Setenv("MONTH_AGO", time.Now().UTC().AddDate(0, 0, -30).Format(time.DateOnly))
 	env.Values[otlpBegin{}] = time.Now().Add(-5 * time.Minute)
 	return nil

@@ -105,7 +105,7 @@ func StartGateway(ctx context.Context, o GatewayOptions) (_ *Gateway, err error)
 	// The defaults of a member would dial with its certificate.
 	certificates := o.Certificates
 	o.Certificates = nil
-	o.MemberSecret = nil
+	o.MemberSecret, o.DefaultSecret = nil, nil
 	o.PlainText = PlainRefused
 	o.setDefaults()
 	o.Certificates = certificates

@@ -29,10 +29,11 @@ type tlsPolicy struct {
 	// TLS identities from certificate files and from the member secret; nil if not configured
 	certificates, memberSecret *certs.Identity
 	plainTextPolicy            PlainText
+	hasDefaultSecret           bool
 }
 
 func (o *Options) tlsPolicy() tlsPolicy {
-	return tlsPolicy{o.Certificates, o.MemberSecret, o.PlainText}
+	return tlsPolicy{o.Certificates, o.MemberSecret, o.PlainText, o.DefaultSecret != nil}
 }
 
 // dialIdentity returns the TLS identity for connections to other members, or nil for plain text.
@@ -60,6 +61,11 @@ func (p tlsPolicy) requiresMemberTLS() bool {
 // Insecure set.
 func (o *Options) allowsRemoteConnections() bool {
 	return o.Insecure || o.tlsPolicy().requiresClientTLS()
+}
+
+// NeedsDefaultSecret reports whether a member with these options uses DefaultSecret.
+func (o *Options) NeedsDefaultSecret() bool {
+	return o.MemberSecret == nil && !o.allowsRemoteConnections()
 }
 
 // certificateAlarms returns the alarms about this member's certificates and member secret.
@@ -102,14 +108,14 @@ const (
 // hasUnprotectedMemberRoutes reports whether the cluster has tokens that anyone could bypass
 // through the unauthenticated member routes.
 func (s *Server) hasUnprotectedMemberRoutes() bool {
-	return !s.tlsPolicy.requiresMemberTLS() && s.auth.HasTokens()
+	return !s.tlsPolicy.requiresMemberTLS() && !s.tlsPolicy.hasDefaultSecret && s.auth.HasTokens()
 }
 
 // warnIfMemberRoutesUnprotected warns that clients need tokens while members need no credentials.
 // It waits until the cluster has a token, and then logs the warning once. It returns at once if
 // members must use TLS.
 func (s *Server) warnIfMemberRoutesUnprotected() {
-	if s.tlsPolicy.requiresMemberTLS() {
+	if s.tlsPolicy.requiresMemberTLS() || s.tlsPolicy.hasDefaultSecret {
 		return
 	}
 	for !s.hasUnprotectedMemberRoutes() {

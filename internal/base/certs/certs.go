@@ -187,8 +187,12 @@ func chainExpiry(chain []*x509.Certificate) time.Time {
 func ServerConfig(certificates, secret *Identity) *tls.Config {
 	forClient := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		id, clientAuth := certificates, tls.VerifyClientCertIfGiven
-		if id == nil || secret != nil && hello.ServerName == secretServerName {
+		if secret != nil && hello.ServerName == secretServerName {
 			id, clientAuth = secret, tls.RequireAndVerifyClientCert
+		} else if id == nil {
+			// Respond like a port without TLS, so that the client does not blame its CA.
+			_, err := hello.Conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
+			return nil, cmp.Or(err, errors.New("this member has no certificate: connect without TLS"))
 		}
 		creds := id.currentCredentials()
 		return &tls.Config{

@@ -51,6 +51,12 @@ func OpenSecret(path string) (*Identity, error) {
 	})
 }
 
+// NewSecret is OpenSecret for a secret that has no file.
+func NewSecret(secret string) (*Identity, error) {
+	id := &Identity{serverName: secretServerName}
+	return id.initialLoad(func(fileContents) (credentials, error) { return parseSecrets(secret) })
+}
+
 // parseSecrets derives credentials from the secrets in text. Its errors never quote the text.
 func parseSecrets(text string) (credentials, error) {
 	secrets := strings.Fields(text)

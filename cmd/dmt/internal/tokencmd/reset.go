@@ -78,7 +78,7 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	case granted:
 		cli.Notef(s.Err, "token %s is now valid", a.name)
 	default:
-		cli.Notef(s.Err, "token %s becomes valid once a member runs on %s and is connected to a leader", a.name, a.dir)
+		cli.Notef(s.Err, "token %s becomes valid once a member runs on %s and is connected to a leader; if one does, its log has the cause", a.name, a.dir)
 	}
 	return nil
 }
