@@ -174,9 +174,10 @@ func (f *MemberFile) BindToCluster(cluster, history string) error {
 	return f.update(func(m *memberFile) { m.ClusterID, m.History = cluster, history })
 }
 
-// SetLogBase records a flushed state. Call it before the entries up to that state leave the log.
+// SetLogBase records a flushed state, and its cluster. Call it before the entries up to that state leave the log.
 func (f *MemberFile) SetLogBase(s storage.FlushedState) error {
 	return f.update(func(m *memberFile) {
+		m.ClusterID = cmp.Or(m.ClusterID, s.Cluster.ID)
 		if s.Index > 0 && (m.LogBase == nil || m.LogBase.Index < s.Index) {
 			m.LogBase = &logBase{s.Index, s.Term, s.Configuration, s.ConfigurationIndex}
 		}

@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"maps"
@@ -77,6 +78,9 @@ func (m *memberTokens) readLog(log raftlog.Reader, state storage.FlushedState) e
 
 		e.Index = index
 		m.last = storage.Entry{Index: index, ClockMs: e.ClockMs}
+		if e.Kind == storage.KindInit && m.clusterID == "" {
+			m.clusterID = e.Cluster.ID
+		}
 		if e.Kind == storage.KindToken {
 			m.changes = append(m.changes, e)
 		}
@@ -88,7 +92,8 @@ func (m *memberTokens) readLog(log raftlog.Reader, state storage.FlushedState) e
 func (m *memberTokens) replayFrom(s tokenState) tokenState {
 	var changes []storage.Token
 	for _, e := range m.changes {
-		if e.Index > s.index {
+		// An earlier restore may have taken the index back. The changes from the first later one on apply in order.
+		if len(changes) > 0 || e.Index > s.index || e.ClockMs > s.clockMs {
 			changes = append(changes, *e.Token)
 		}
 	}
@@ -99,14 +104,11 @@ func (m *memberTokens) replayFrom(s tokenState) tokenState {
 // that it replaces. isCurrent reports whether the result reflects all that happened after the backup.
 func chooseTokens(backup tokenState, clusterID string, replaced *memberTokens) (tokens []storage.Token, isCurrent bool) {
 	isSameCluster := federation.Origin(replaced.clusterID) == federation.Origin(clusterID)
-	if replaced.flushed == nil && isSameCluster {
+	if replaced.flushed == nil && (isSameCluster || replaced.clusterID == "") {
 		return replaced.replayFrom(backup).tokens, false
 	}
-	if replaced.flushed == nil {
-		return backup.tokens, false
-	}
 
-	member := replaced.replayFrom(*replaced.flushed)
+	member := replaced.replayFrom(*cmp.Or(replaced.flushed, new(tokenState)))
 	switch {
 	case !isSameCluster && len(backup.tokens) == 0:
 		return member.tokens, false // they keep this server closed

@@ -8,7 +8,13 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/hashicorp/raft"
+
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/codec"
+	"github.com/distributed-median-tracker/dmt/raftfsm/internal/raftlog"
 	"github.com/distributed-median-tracker/dmt/storage"
+	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // The backup is at index 100 and at the time 1000. A token is printed with the first bytes of its secrets.
@@ -49,6 +55,13 @@ func TestChooseTokens_RevivesNoneAndOpensNothing(t *testing.T) {
 	f("secured later", nil, member(200, 2000, token("admin", 1500, 1)), "admin1")
 	f("opened later", both, member(200, 2000), "")
 	f("unreadable state file", both, logging(&memberTokens{clusterID: "ours"}, 101, token("ci", 0)), "admin1")
+	f("unreadable state file of an unknown cluster", both, logging(&memberTokens{}, 101, token("ci", 0)), "admin1")
+	f("unreadable state file of another cluster", both, logging(&memberTokens{clusterID: "theirs"}, 101, token("ci", 0)), "admin1 ci1")
+	f("the same, and an open backup", nil, logging(&memberTokens{clusterID: "theirs"}, 5, token("other", 5, 1)), "other1")
+
+	restored := logging(&memberTokens{clusterID: "ours"}, 55, token("ci", 0))
+	restored.changes[0].ClockMs = 2000
+	f("unreadable state file, after the restore of an earlier backup", both, restored, "admin1")
 
 	f("a lagging member has missed a revocation", both[:1], member(50, 500, admin, ci), "admin1")
 	f("a lagging member has missed a creation", both, member(5, 15, admin), "admin1 ci1")
@@ -63,6 +76,25 @@ func TestChooseTokens_RevivesNoneAndOpensNothing(t *testing.T) {
 	stranger.clusterID = "theirs"
 	f("another cluster", both, stranger, "admin1 ci1")
 	f("another cluster, and an open backup", nil, stranger, "other1")
+}
+
+// Without a state file, the cluster's ID is in the log, or else in member.json before the log is truncated.
+func TestReadMemberTokens_KnowsTheClusterWithoutAStateFile(t *testing.T) {
+	dir, cluster := testenv.MemoryDir(t), storage.Cluster{ID: "c", Precision: 7, Tiers: window.ForeverTiers()}
+	file, err := OpenMemberFile(dir, "a", storage.FlushedState{})
+	must(t, err, os.MkdirAll(GroupDir(dir), 0o700))
+	log, err := raftlog.Open(GroupDir(dir), raftlog.Options{})
+	must(t, err)
+	must(t, log.StoreLogs([]*raft.Log{{Index: 1, Term: 1, Type: raft.LogCommand, Data: codec.EncodeInit(1, cluster)}}), log.Close())
+
+	if m, err := readMemberTokens(GroupDir(dir), file.Identity()); err != nil || m.clusterID != "c" {
+		t.Errorf("readMemberTokens finds the cluster %q, %v; want c", m.clusterID, err)
+	}
+
+	must(t, file.SetLogBase(storage.FlushedState{Index: 1, Cluster: cluster}))
+	if ident, err := ReadIdentity(dir); err != nil || ident.ClusterID != "c" {
+		t.Errorf("after SetLogBase, ReadIdentity = %+v, %v; want the cluster c", ident, err)
+	}
 }
 
 // An interrupted restore has moved the member's files away, and its repetition must still find their tokens.
