@@ -59,6 +59,7 @@ func startServer() (addr string, stop func()) {
 	}
 
 	member := exec.Command(command, "serve", "--addr", "127.0.0.1:0", "--dir", dir, "--min-free-disk", "1MiB", "--log-level", "error")
+	member.Env = append(os.Environ(), "XDG_CONFIG_HOME="+serverDir) // for the default member secret
 	member.Stderr = os.Stderr
 	out, err := member.StdoutPipe()
 	if err != nil {

@@ -108,6 +108,8 @@ func TestRoutes_MemberHeadersGrantNothing(t *testing.T) {
 		}
 		f("certificates", server.Options{Certificates: loadKeyPair(t, makeCA(t), "member")}, false)
 		f("secret", server.Options{MemberSecret: openSecret(t, filepath.Join(t.TempDir(), "secret"), tokens.New())}, false)
+		f("default secret", server.Options{DefaultSecret: newSecret(t)}, false)
+		f("default secret, but insecure", server.Options{DefaultSecret: newSecret(t), Insecure: true}, true)
 		f("neither", server.Options{}, true)
 		f("neither, through a proxy", server.Options{}, false, "X-Forwarded-For", "192.0.2.7")
 	})

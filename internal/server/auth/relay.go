@@ -120,7 +120,7 @@ func Relay(cfg RelayConfig) route.Middleware {
 			r = r.WithContext(WithCredentials(r.Context(), c))
 			r.Header.Del(api.ForwardedHeader)
 			if p.isEmpty() && rt.Permission != route.Public { // it has an effect only if a cluster denies the request
-				challenge(w, rt)
+				challenge(w, rt, cfg.RequireTLS && r.TLS == nil)
 			}
 			if err := cfg.check(w, r); err != nil {
 				ce := cfg.Errors.ConnectError(err)
