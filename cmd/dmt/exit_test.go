@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"connectrpc.com/connect"
+	"github.com/spf13/cobra"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/client/clustertest"
@@ -36,18 +37,21 @@ func TestExit_FullDiskIsARejection(t *testing.T) {
 func TestExit_SlowRequestDoesNotBlameTheCluster(t *testing.T) {
 	t.Parallel()
 	cluster := clustertest.Start(t, 1, clustertest.Options{})
-	connection := cli.Connection{Addrs: []string{cluster.Addr(0)}, Timeout: time.Hour}
+	var connection cli.Connection
+	cmd := new(cobra.Command)
+	connection.Flags(cmd)
+	connection.Addrs, connection.Timeout = []string{cluster.Addr(0)}, time.Hour
 
 	for lastTry, want := range map[connect.Code][]string{
 		connect.CodeDeadlineExceeded: {"dmt: timed out after 1h: ", "Raise --timeout"},
-		connect.CodeUnavailable:      {"cluster unavailable", "Is a cluster running"},
+		connect.CodeUnavailable:      {"cluster unavailable", `"dmt status" shows the alarms`},
 	} {
 		err := connection.WithClient(t.Context(), func(context.Context, *client.Client) error {
 			return fmt.Errorf("%w: %w; last try: %w", client.ErrUnavailable, context.DeadlineExceeded, connect.NewError(lastTry, nil))
 		})
 
 		var out strings.Builder
-		cli.ReportError(&out, nil, err)
+		cli.ReportError(&out, cmd, err)
 
 		code, text := cli.ExitCode(err), out.String()
 		if code != cli.ExitUnavailable || !strings.Contains(text, want[0]) || !strings.Contains(text, want[1]) {

@@ -145,6 +145,14 @@ func (e timeoutError) Error() string {
 // operation, such as a progress poll of "dmt verify".
 const RequestTimeout = 15 * time.Second
 
+// respondedAnnotation marks the flag --addr once any member has responded to the command.
+const respondedAnnotation = "responded"
+
+// hasResponded reports whether a member has responded to cmd, which may be nil.
+func hasResponded(cmd *cobra.Command) bool {
+	return cmd != nil && cmd.Flag("addr") != nil && cmd.Flag("addr").Annotations[respondedAnnotation] != nil
+}
+
 // WaitForMember waits until a member responds. Call it before the first request. On a gateway, it refuses
 // a command that would change a cluster.
 func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error {
@@ -155,6 +163,9 @@ func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error
 	c.isGateway = status.GetGateway() != nil
 	if err != nil {
 		return err
+	}
+	if c.cmd != nil {
+		Must(c.cmd.Flags().SetAnnotation("addr", respondedAnnotation, []string{}))
 	}
 	return c.refuseChange(ctx, cl)
 }
