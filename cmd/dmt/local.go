@@ -21,7 +21,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/server"
-	"github.com/distributed-median-tracker/dmt/window"
 )
 
 // maxLocal is the maximum number of local members. They share one process and disk, so more are not
@@ -140,12 +139,18 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 			return o
 		})
 	}
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	checkRetention := func(dir string, srv *server.Server) func() {
+		return member.CheckRetention(ctx, srv, dir, member.Retention{Flag: a.retention, IsSet: a.retentionFlagSet, Tiers: tiers}, stop,
+			func(advice string) { cli.Notef(s.Err, "warning: %s; %s", member.RetentionWarning, advice) }) // the log hides warnings
+	}
 	if a.clusterCount == 0 {
 		servers, err := start(a.dir, logger, listeners)
 		if err != nil {
 			return err
 		}
-		defer a.checkRetention(ctx, s, servers[0], tiers)()
+		defer checkRetention(a.dir, servers[0])()
 		return member.Serve(ctx, s, logger, servers...)
 	}
 
@@ -166,7 +171,7 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 		if err != nil {
 			return abort(fmt.Errorf("cluster %s: %w", name, err))
 		}
-		defer a.checkRetention(ctx, s, servers[0], tiers)()
+		defer checkRetention(filepath.Join(a.dir, name), servers[0])()
 
 		clusters = append(clusters, servers)
 		o.Clusters = append(o.Clusters, server.GatewayCluster{Name: name, Addresses: lists.Map(servers, (*server.Server).Addr)})
@@ -176,17 +181,6 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 		return abort(err)
 	}
 	return member.ServeGateway(ctx, s, logger, gateway, clusters...)
-}
-
-// checkRetention is member.CheckRetention if --retention is given. It warns on stderr, because the default level of the
-// log hides warnings.
-func (a *localArgs) checkRetention(ctx context.Context, s cli.Streams, srv *server.Server, tiers window.Tiers) (stop func()) {
-	if !a.retentionFlagSet {
-		return func() {}
-	}
-	return member.CheckRetention(ctx, srv, a.retention, tiers, func(advice string) {
-		cli.Notef(s.Err, "warning: %s; %s", member.RetentionWarning, advice)
-	})
 }
 
 // savedAddresses is the content of local.json: the members' listen addresses.

@@ -104,7 +104,8 @@ func ReadRetention(text string) (window.Tiers, error) {
 }
 
 // Serve runs the servers until ctx ends or one of them fails, and then shuts them all down, the
-// leader last. It prints "ready" once they accept writes. A server that is removed from the cluster
+// leader last. If a cli.UsageError has ended ctx, it returns that error.
+// It prints "ready" once they accept writes. A server that is removed from the cluster
 // stops without affecting the others.
 //
 // Serve reports readiness to systemd immediately. Otherwise a member that waits for its peers would
@@ -159,6 +160,8 @@ func ServeGateway(ctx context.Context, s cli.Streams, log *slog.Logger, gateway 
 	var failure cli.Failure
 	if cause := context.Cause(ctx); errors.As(cause, &failure) {
 		err = failure
+	} else if errors.As(cause, new(cli.UsageError)) {
+		err = cause
 	} else if ctx.Err() != nil {
 		err = nil // a requested stop is not an error, even during startup
 		log.Info("stopping")
