@@ -48,6 +48,7 @@ func TestMain(m *testing.M) {
 	cli.Must(flag.Set("test.parallel", strconv.Itoa(max(minParallel, runtime.GOMAXPROCS(0)))))
 	if filepath.Base(os.Args[0]) != "dmt" { // child commands inherit the timeout, unless a test overrides it
 		cli.Must(os.Setenv("DMT_TIMEOUT", testTimeout.String()))
+		cli.Must(os.Setenv("LC_ALL", "C")) // the manual's spreadsheets have decimal points
 	}
 	testscript.Main(withOwnConfigDir{m}, map[string]func(){
 		"dmt": mainWithoutProgress, "dmt-crash": mainWithCrash, "dmt-container": mainInContainer, "fake-prometheus": mainFakePrometheus,

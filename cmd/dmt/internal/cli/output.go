@@ -27,7 +27,8 @@ type Output struct {
 	Times         // tables use the zone of --tz
 
 	// Spreadsheet asks for a CSV for people; see SpreadsheetFlag. Format is then csv.
-	Spreadsheet bool
+	Spreadsheet     bool
+	hasDecimalComma bool
 
 	// OffersValue makes Flags accept the format "value". It prints the first cell of each row.
 	OffersValue     bool
@@ -76,6 +77,8 @@ type Table struct {
 	Rows   []Row
 
 	Caption []string // lines above the header in text output
+
+	hasDecimalComma bool // in CSV
 }
 
 // Add adds a row of text cells. That also suits numbers that never have a sign.
@@ -96,12 +99,19 @@ func (o *Output) Write(w io.Writer, t Table, m proto.Message) error {
 		_, err = w.Write(append(b, '\n'))
 		return err
 	case "csv":
-		t = o.markPartial(t)
+		t = o.adaptTable(t)
 		return t.WriteCSV(w)
 	case "value":
 		return o.writeValues(w, t)
 	}
 	return t.WriteText(w)
+}
+
+// adaptTable returns t with the columns and the decimal separator that the flags ask for.
+func (o *Output) adaptTable(t Table) Table {
+	t = o.markPartial(t)
+	t.hasDecimalComma = o.hasDecimalComma
+	return t
 }
 
 // WriteList writes a list of items in the selected format. Text and CSV output show the table t.
@@ -151,15 +161,18 @@ func (t *Table) WriteCSV(w io.Writer) error {
 	if len(t.Header) == 0 {
 		return nil
 	}
-	if err := csv.NewWriter(w).WriteAll([][]string{lists.Map(t.Header, datafile.EscapeFormula)}); err != nil {
-		return err
-	}
-	return t.WriteRows(w)
+	all := *t
+	all.Rows = append([]Row{Text(t.Header...)}, t.Rows...)
+	return all.WriteRows(w)
 }
 
 // WriteRows writes the rows as CSV, without the header. A text cell that starts like a spreadsheet formula
 // is prefixed with an apostrophe. "dmt load" removes that apostrophe again.
 func (t *Table) WriteRows(w io.Writer) error {
+	if t.hasDecimalComma {
+		return writeWithDecimalCommas(w, t.Rows)
+	}
+
 	escape := func(cell TableCell) string {
 		if cell.Kind == TextCell {
 			return datafile.EscapeFormula(cell.Text)

@@ -26,12 +26,12 @@ type PartWriter struct {
 // Header sets the column names to print if the list turns out to be empty. A later call of
 // PartWriter.Rows replaces them with the header of its table.
 func (w *PartWriter) Header(header []string) {
-	w.bufferedRows = w.Output.markPartial(Table{Header: header})
+	w.bufferedRows = w.Output.adaptTable(Table{Header: header})
 }
 
 // Rows writes more rows of a table.
 func (w *PartWriter) Rows(t Table) error {
-	t = w.Output.markPartial(t)
+	t = w.Output.adaptTable(t)
 	switch {
 	case w.Output.Format == "value":
 		return w.Output.writeValues(w.To, t)

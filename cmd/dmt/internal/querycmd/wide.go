@@ -91,7 +91,7 @@ func (r *Rows) addShare(name string, share float64) {
 	if r.isText() {
 		r.Add(name, r.Output.Share(share))
 	} else {
-		r.Add(name+"_percent", strconv.FormatFloat(100*share, 'f', 2, 64))
+		r.add(name+"_percent", strconv.FormatFloat(100*share, 'f', 2, 64), cli.NumberCell)
 	}
 }
 
