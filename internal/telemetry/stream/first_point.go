@@ -22,7 +22,7 @@ const (
 	// For firstReplicaPeriod after a new target's first scrape, a point of another Prometheus replica
 	// may be from that replica's own first scrape. The period must exceed the scrape interval. With a
 	// longer one, more first points need proof that they are new.
-	firstReplicaPeriod = 2 * time.Minute
+	firstReplicaPeriod = 6 * time.Minute
 
 	// maxReplicaLag is how long a first point waits for the backlog of the first replica. It must exceed the
 	// age of the oldest samples that Prometheus still sends. With a longer one, a series that only the other

@@ -145,6 +145,13 @@ func TestFirstPoint_OfAnotherReplicaNeedsProof(t *testing.T) {
 	}
 }
 
+// With a scrape every five minutes, the first one of the other replica may be that much later.
+func TestFirstPoint_OfASlowReplicaIsABaseline(t *testing.T) {
+	s := newFakeStore(t)
+	s.apply(scrapedIdentity("a"), scrapedBy(1, 0, 100))
+	s.send(scrapedIdentity("b"), scrapedBy(2, 299, 0, 3000), "unknown_age")
+}
+
 // The other replica has seen a new name a little earlier. That does not make its values old.
 func TestFirstPoint_OutlastsAnEarlierPointOfAnotherReplica(t *testing.T) {
 	s := newFakeStore(t)
@@ -166,9 +173,9 @@ func TestFirstPoint_AwaitsNoLaterStreamOfAnotherReplica(t *testing.T) {
 
 	held, later := scrapedIdentity("b"), scrapedIdentity("c")
 	held.Group, later.Group = 2, 2
-	s.send(held, scrapedBy(1, 300, 20), "ambiguous")
-	s.send(later, scrapedBy(2, 307, 0, 1), "1")
-	if got := describeResult(s.apply(held, scrapedBy(1, 315, 40))); got != "20+20" {
+	s.send(held, scrapedBy(1, 400, 20), "ambiguous")
+	s.send(later, scrapedBy(2, 407, 0, 1), "1")
+	if got := describeResult(s.apply(held, scrapedBy(1, 415, 40))); got != "20+20" {
 		t.Errorf("Next(second point) = %s, want 20+20", got)
 	}
 }

@@ -200,12 +200,12 @@ func TestSession_CountsNewSeriesButNotOldValues(t *testing.T) {
 	s.send(scrapedIdentity("404"), scrapedBy(2, 7, 0, 30), "unknown_age") // the other replica's first scrape
 	s.send(scrapedIdentity("404"), scrapedBy(1, 0, 0, 30), "late")
 	s.send(scrapedIdentity("504"), scrapedBy(1, 15, 0, 0, 50), "50")
-	s.send(scrapedIdentity("503"), scrapedBy(2, 200, 0, 0, 0, 9), "9")
-	s.send(scrapedIdentity("2xx"), scrapedBy(1, 300, 110), "ambiguous") // relabelled
-	s.send(scrapedIdentity("302"), scrapedBy(1, 300, 0, 0, 0, 0, 6001), "ambiguous")
+	s.send(scrapedIdentity("503"), scrapedBy(2, 400, 0, 0, 0, 9), "9")
+	s.send(scrapedIdentity("2xx"), scrapedBy(1, 500, 110), "ambiguous") // relabelled
+	s.send(scrapedIdentity("302"), scrapedBy(1, 500, 0, 0, 0, 0, 6001), "ambiguous")
 	otherName := scrapedIdentity("new")
 	otherName.Group = 2
-	s.send(otherName, scrapedBy(1, 300, 1), "ambiguous")
+	s.send(otherName, scrapedBy(1, 500, 1), "ambiguous")
 }
 
 func TestSession_DistinguishesNewSeriesByTheirSums(t *testing.T) {
