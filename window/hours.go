@@ -18,10 +18,21 @@ func parseWeek(hours []string) ([]Span, error) {
 	}
 
 	var week []Span
+	var onlyDays []string
+	var onlyTimes string
+	wholeDays := 0
 	for _, text := range hours {
 		days, times, err := parseHours(text)
 		if err != nil {
 			return nil, err
+		}
+
+		switch strings.IndexAny(strings.TrimSpace(text), "0123456789") {
+		case -1:
+			onlyDays = append(onlyDays, text)
+			wholeDays += len(days)
+		case 0:
+			onlyTimes = text
 		}
 
 		for _, day := range days {
@@ -32,6 +43,13 @@ func parseWeek(hours []string) ([]Span, error) {
 			}
 			week = append(week, s)
 		}
+	}
+
+	// Only a weekend is commonly meant beside the nights of all days.
+	if wholeDays > 2 && onlyTimes != "" {
+		days := strings.Join(onlyDays, ",")
+		return nil, inputErrorf("hours", ReasonBadTime, "%q or %q selects those whole days, and those times on all the other days; "+
+			"for both at once, write %q, and for either, write the times as %q", days, onlyTimes, days+" "+onlyTimes, "Mon-Sun "+onlyTimes)
 	}
 	return unionOf(week), nil
 }

@@ -85,8 +85,8 @@ func TestCalendarWarnings_NameTheProbableMeaning(t *testing.T) {
 		`rejected: except: "2026-04-08/2026-04-08" ends when it begins; to leave out that day, write only 2026-04-08`)
 	f(&dmtv1.QueryRequest{Except: []string{"3h/1h", "2026-04-08/now", "2026-04-08/now-2h", "2026-04-08/PT2H"}, Period: "2026-04"}, "[]")
 
-	f(&dmtv1.QueryRequest{Hours: []string{" 09:00-17:00", "Mon-Fri"}},
-		`[hours: "Mon-Fri" or "09:00-17:00" selects those whole days, and those times on all the other days; for both at once, write "Mon-Fri 09:00-17:00"]`)
+	f(&dmtv1.QueryRequest{Hours: []string{" 09:00-17:00", "Sat,Sun"}},
+		`[hours: "Sat,Sun" or "09:00-17:00" selects those whole days, and those times on all the other days; for both at once, write "Sat,Sun 09:00-17:00"]`)
 	f(&dmtv1.QueryRequest{Hours: []string{"Mon-Fri 09:00-17:00", "Sat"}}, "[]")
 	f(&dmtv1.QueryRequest{Hours: []string{"Mon-Fri 09:00-17:00", "22:00-23:00"}}, "[]")
 }
