@@ -23,6 +23,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/query/translate"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
+	"github.com/distributed-median-tracker/dmt/internal/server/query"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -58,7 +59,8 @@ less than 1 ms on average. Among durations, those that add more time rank higher
 change has its time, the median and p99 before and after, the label or node that moved
 most, and the "dmt explain" command for those windows. Smaller falls share one line.
 
-The exit code is 0 with or without changes, and 3 if no name has values in the window.
+The exit code is 0 with or without changes, 3 if no name has values in the window, and 7
+if the search has left out names or services, as for lack of time.
 docs/changes.md describes the output.`,
 		Example: `  dmt changes
   dmt changes 'latency_*' --last 15m
@@ -119,16 +121,25 @@ func runChanges(ctx context.Context, s cli.Streams, a *changesArgs) error {
 			cli.Notef(s.Err, "some services have stopped or are failing, which CSV does not list: use --json or the table")
 		}
 
-		switch {
-		case err != nil && !errors.Is(err, client.ErrNoData):
+		if err != nil && !errors.Is(err, client.ErrNoData) {
 			return err
-		case changes.Names == 0:
-			return noNamesError(q, changes)
-		case changes.Omitted+changes.OmittedDisruptions > 0:
-			cli.Notef(s.Err, "%d more left out: raise --top", changes.Omitted+changes.OmittedDisruptions)
 		}
-		return nil
+		if n := changes.Omitted + changes.OmittedDisruptions; n > 0 {
+			cli.Notef(s.Err, "%d more left out: raise --top", n)
+		}
+		return searchError(q, changes)
 	})
+}
+
+// searchError returns the error of a search that was partial or found no names, or nil.
+func searchError(q window.ChangesQuery, c window.Changes) error {
+	switch {
+	case slices.ContainsFunc(c.Warnings, query.IsOmissionWarning):
+		return cli.ExitError{Code: cli.ExitPartial, Err: errors.New("the search is partial; follow the warnings, or leave out their names with --exclude")}
+	case c.Names == 0:
+		return noNamesError(q, c)
+	}
+	return nil
 }
 
 // noNamesError reports that no matching name has values, and offers a wider pattern.

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -17,6 +18,20 @@ func TestChanges_AdvisesALongerWindowThanTheGivenOne(t *testing.T) {
 	} {
 		if got := new(changesArgs).adviseLongerWindow(window.Span{To: seconds}); !strings.HasSuffix(got, want) {
 			t.Errorf("advice for %d s = %q, want it to end with %q", seconds, got, want)
+		}
+	}
+}
+
+func TestChanges_ExitsWith7AfterAnOmission(t *testing.T) {
+	for warning, want := range map[string]int{
+		"b was not examined: too large":                                                        cli.ExitPartial,
+		"b was not examined: unknown metric \"b\": all of its values are quarantined":          cli.ExitOK,
+		"b was examined only as a whole: too many":                                             cli.ExitPartial,
+		"for lack of time, some names were not searched for stopped or failing services: wait": cli.ExitPartial,
+		"the labels of only the first 9 changes were searched, for lack of time":               cli.ExitOK,
+	} {
+		if got := cli.ExitCode(searchError(window.ChangesQuery{}, window.Changes{Names: 1, Warnings: []string{warning}})); got != want {
+			t.Errorf("after the warning %q, the exit code is %d, want %d", warning, got, want)
 		}
 	}
 }

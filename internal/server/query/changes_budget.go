@@ -2,6 +2,8 @@ package query
 
 import (
 	"context"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -9,6 +11,16 @@ import (
 // budgetWarning accompanies the result of a search that has spent its timeBudget.
 const budgetWarning = "for lack of time, some names were examined only as a whole and in the steps of the window, " +
 	"so a slow service or a short slowdown may be missing: select fewer names, or run dmt changes with --timeout 1m"
+
+// omissionPhrases occur in the warnings of a search that may have missed a change or a disruption, also in those of 0.11.0.
+var omissionPhrases = []string{budgetWarning, " searched for stopped or failing services: ", " was not examined: ", " was examined only as a whole: "}
+
+// IsOmissionWarning reports whether a warning of window.Changes says that the search has left out names or services.
+// A quarantined name is left out on purpose.
+func IsOmissionWarning(warning string) bool {
+	return !strings.HasSuffix(warning, "all of its values are quarantined") &&
+		slices.ContainsFunc(omissionPhrases, func(phrase string) bool { return strings.Contains(warning, phrase) })
+}
 
 // timeBudget limits the time for groups and shorter steps, whose cost grows with the size of an incident. The zero value
 // has no limit. It is safe for concurrent use.
