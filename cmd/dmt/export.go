@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -41,7 +42,11 @@ func newExportCmd(s cli.Streams) *cobra.Command {
 		Long: `Export writes the stored sketches of a metric, or of all metrics that match a selector.
 It writes one JSON line per metric, node and bucket, at the finest resolution still
 retained. Each line has the bins, for other programs, and the encoded sketch, which "dmt
-load" imports into another cluster without loss.
+load" imports into another cluster.
+
+An export has only the buckets of single nodes, which are widened and expire sooner than
+those of the fleet. It fails if the window has values that only the fleet's buckets hold.
+To move a cluster with all its detail, use "dmt backup".
 
 The export is a consistent snapshot. If the exit code is not 0, lines may be missing:
 the --save file appears only once it is complete, and partial output on stdout ends with
@@ -103,6 +108,9 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 				}
 				return yield(part, nil)
 			})
+			if err == nil && end != nil {
+				err = checkExportIsWhole(ctx, clienthook.Of(c), q, covered.From, end.GetExpiredBefore().GetSeconds())
+			}
 			if err != nil {
 				yield(nil, err)
 			}
@@ -133,6 +141,26 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 		}
 		return err
 	})
+}
+
+// checkExportIsWhole returns an error if the fleet has values of q before the buckets of its nodes. first is the start of
+// the first exported bucket, and cutoff the export's window.Answer.ExpiredBefore.
+func checkExportIsWhole(ctx context.Context, c clienthook.Client, q window.Query, first, cutoff int64) error {
+	asked, _ := q.Span.At(time.Now()) // the export has accepted it
+	if asked.From == window.MinTime { // such a window is not told of expiry
+		cutoff = first
+	}
+	if cutoff == 0 || len(q.Nodes)+len(q.Exclude) > 0 {
+		return nil
+	}
+
+	before := window.Query{Metric: q.Metric, Span: window.Span{From: asked.From, To: cutoff}, Read: q.Read, MaxStaleness: q.MaxStaleness}
+	answer, err := c.Query(ctx, before, clienthook.QueryOptions{PresenceOnly: true})
+	if errors.Is(err, client.ErrNoData) || answer.Span.To > cutoff { // a wide bucket has brought in exported values
+		return nil
+	}
+	return cmp.Or(err, cli.Failuref(`%s has values before %s that only the fleet's buckets hold, which cannot be exported; `+
+		`begin the window with --from %[2]s, or move everything with "dmt backup"`, q.Metric, window.FormatTime(cutoff)))
 }
 
 // exportBufferBytes is the amount of output buffered per write. It equals the capacity of a pipe,

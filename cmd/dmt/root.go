@@ -113,8 +113,9 @@ Exit codes:
   3  no data in the window
   4  unavailable (no leader, no quorum, timeout)
   5  rejected (limits)
-  6  undecided (dmt slo), or an unknown quantile (dmt query -o value)
-  7  partial result (--partial); it takes the place of 0, 3 and the verdicts of dmt slo`
+  6  undecided (dmt slo), or an unknown value (dmt query -o value)
+  7  partial result (--partial, dmt changes), or a CSV of another window (dmt outliers,
+     dmt explain); it takes the place of 0, 3 and the verdicts of dmt slo`
 
 // newRootCmd builds a command tree.
 func newRootCmd(s cli.Streams, include []subcommand) *cobra.Command {

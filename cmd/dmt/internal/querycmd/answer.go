@@ -47,6 +47,7 @@ func NoData(answer window.Answer, queryErr error) error {
 // Table returns a table with one row for each quantile, count and statistic of each result.
 func Table(o *cli.Output, answer window.Answer) cli.Table {
 	if o.Format == "value" {
+		_ = o.CheckWindow(answer.Warnings, answer.ExpiredBefore) // Output.UnknownValueError returns it
 		return valueTable(answer)
 	}
 
