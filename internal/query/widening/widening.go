@@ -31,7 +31,6 @@ const (
 
 	warningPrefix = "the window ["
 	stepVerb      = "of a step was widened"
-	moveVerb      = "was moved"
 )
 
 // Window compares a requested span with the one that was read.
@@ -78,7 +77,7 @@ func (w Window) Warnings(cause Cause, now int64, ofFleet window.Span) []string {
 	case w.IsStep:
 		verb = stepVerb
 	case w.Covered.Intersect(w.Asked) != w.Asked: // a period that follows UTC days instead
-		verb = moveVerb
+		verb = "was moved"
 	}
 	text := fmt.Sprintf("%s%s %s to [%s, because %s", warningPrefix, describe(w.Asked), verb, describe(w.Covered), cause)
 
@@ -132,9 +131,6 @@ func IsWarning(text string) bool { return strings.HasPrefix(text, warningPrefix)
 
 // IsStepWarning is IsWarning for a step or a sliding window. The query's own window is then not too wide.
 func IsStepWarning(text string) bool { return IsWarning(text) && strings.Contains(text, stepVerb) }
-
-// IsMoveWarning is IsWarning for a period that follows UTC days, and so lacks a part of the requested time.
-func IsMoveWarning(text string) bool { return IsWarning(text) && strings.Contains(text, moveVerb) }
 
 // ExceedsTolerance reports whether a span has too much other time to stand for the requested one.
 func ExceedsTolerance(asked, covered window.Span) bool {

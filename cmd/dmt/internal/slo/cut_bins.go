@@ -119,9 +119,9 @@ func querySeries(ctx context.Context, c Cluster, q window.Query, of window.Resul
 		return answer, err
 	}
 
-	key := seriesKey(of.Labels, of.Node)
+	key := SeriesKey(of.Labels, of.Node)
 	for i, r := range answer.Results {
-		if seriesKey(r.Labels, r.Node) == key {
+		if SeriesKey(r.Labels, r.Node) == key {
 			answer.Results = answer.Results[i : i+1]
 			return answer, nil
 		}

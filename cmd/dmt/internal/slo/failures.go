@@ -97,7 +97,7 @@ func newRecount(answer window.Answer) *recount {
 		r.results = append(r.results, result)
 		r.spans = append(r.spans, result.Span)
 
-		key := seriesKey(result.Labels, result.Node)
+		key := SeriesKey(result.Labels, result.Node)
 		steps, ok := r.series[key]
 		if !ok {
 			steps.first = i
@@ -110,7 +110,7 @@ func newRecount(answer window.Answer) *recount {
 
 // add adds a part to the result with its labels, node and time.
 func (r *recount) add(labels []window.Label, part window.Result, hasFailed bool) {
-	steps := r.series[seriesKey(labels, part.Node)]
+	steps := r.series[SeriesKey(labels, part.Node)]
 	i := steps.first + spanset.Find(r.spans[steps.first:steps.end], part.Span.From, 0)
 	if i == steps.end || !r.spans[i].Overlaps(part.Span) {
 		r.unjudged += part.Count

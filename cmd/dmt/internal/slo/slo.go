@@ -90,8 +90,8 @@ func narrow(selector window.Metric, conditions ...window.Condition) (window.Metr
 	return window.Metric(sel.String()), true
 }
 
-// seriesKey identifies a group and a node. No label value contains NUL.
-func seriesKey(labels []window.Label, node string) string {
+// SeriesKey identifies a group and a node. No label value contains NUL.
+func SeriesKey(labels []window.Label, node string) string {
 	var key strings.Builder
 	for _, l := range labels {
 		key.WriteString(l.Value)

@@ -49,7 +49,7 @@ type Timeline struct {
 	selected spanset.Set // the time that hours and exceptions leave
 	expected spanset.Set // the part of selected in which a step without values is a gap
 
-	present map[string]spanset.Set // the whole steps with values, by seriesKey
+	present map[string]spanset.Set // the whole steps with values, by SeriesKey
 }
 
 // shiftedSteps begin some seconds before the steps of a query, as the hours of India begin before those of UTC.
@@ -104,7 +104,7 @@ func newTimeline(q window.Query, shiftSeconds int64, span window.Span, answer wi
 	t.expected = slices.Collect(spanset.Within(selected, past))
 
 	for _, r := range answer.Results {
-		key := seriesKey(r.Labels, r.Node)
+		key := SeriesKey(r.Labels, r.Node)
 		whole := window.Span{From: t.steps.at(r.Span.From).From, To: t.steps.at(r.Span.To - 1).To}
 		t.present[key] = spanset.Add(t.present[key], whole)
 	}
@@ -146,7 +146,7 @@ func (t *Timeline) Presence(labels []window.Label, node string, span window.Span
 	}
 
 	rest := span
-	for run := range spanset.Within(t.present[seriesKey(labels, node)], span) {
+	for run := range spanset.Within(t.present[SeriesKey(labels, node)], span) {
 		addGap(window.Span{From: rest.From, To: run.From})
 		p.WithValues += t.measure(t.selected, run).Steps
 		rest.From = run.To

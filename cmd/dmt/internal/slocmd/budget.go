@@ -10,6 +10,7 @@ import (
 	"strconv"
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/slo"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -21,6 +22,7 @@ const maxCostlySteps = 5
 
 // errorBudget compares the bad values among some values with the number that an objective allows.
 type errorBudget struct {
+	series         string // see slo.SeriesKey
 	count, allowed uint64
 	used           sketch.Ranks
 	failed         *uint64 // the failed requests among the used ones; nil without --failed
@@ -32,6 +34,7 @@ func newErrorBudgets(results []window.Result, failed []uint64, objective sketch.
 	budgets := make([]errorBudget, len(results))
 	for i, r := range results {
 		budgets[i] = newErrorBudget(r.Counts[0].Ranks, r.Count, objective)
+		budgets[i].series = slo.SeriesKey(r.Labels, r.Node)
 		if failed != nil {
 			budgets[i].failed = &failed[i]
 		}
@@ -192,6 +195,7 @@ func sumSteps(results []window.Result, failed []uint64, objective sketch.Billion
 		})
 		total.costly = total.costly[:min(len(total.costly), maxCostlySteps)]
 		total.budget = newErrorBudget(good, total.count, objective)
+		total.budget.series = slo.SeriesKey(total.labels, total.node)
 		if failed != nil {
 			total.budget.failed = &allFailed
 		}

@@ -110,3 +110,23 @@ func TestSLOJudge_WarnsOfValuesWithoutAVerdict(t *testing.T) {
 		t.Errorf("judge = %v with the notes %q, want a warning of 3 values", err, r.notes)
 	}
 }
+
+func TestSLOJudge_WithholdsMetAfterARecentLoss(t *testing.T) {
+	f := func(age time.Duration, warning, want string) {
+		t.Helper()
+		span := window.Between(time.Now().Add(-24*time.Hour), time.Now().Add(-age))
+		result := window.Result{Span: span, Count: 1, Counts: make([]window.RangeCount, 1)}
+		answer := window.Answer{Metric: "m", Asked: span, Span: span, Results: []window.Result{result}, Warnings: []string{warning}}
+
+		r := new(sloReport)
+		err := r.judge(t.Context(), queryFunc(func(context.Context) (window.Answer, error) { return answer, nil }))
+		if got := r.ofResults().worst(); err != nil || got != want || r.ofAllTime().worst() != want {
+			t.Errorf("until %v ago with the warning %q: %s, %v; want %s", age, warning, got, err, want)
+		}
+	}
+
+	f(0, "m lacks values: recent points have the outcome rejected", sloUndecided)
+	f(10*time.Minute, "m lacks values, and its count may also be too high", sloUndecided)
+	f(time.Hour, "m lacks values: recent points have the outcome rejected", sloMet)
+	f(0, "m may lack values: recent requests were rejected whole", sloMet)
+}

@@ -91,8 +91,9 @@ func (r *sloReport) judge(ctx context.Context, c slo.Cluster) error {
 		}
 	}
 
-	r.withholdWidened()
+	r.withholdWidenedSteps()
 	r.withholdExpired()
+	r.withholdLost()
 	if stated := r.answer.AllUnits(); plot.MixedUnits(r.answer.Metric.Name(), stated) != nil {
 		r.withholdMet("some values have an unknown unit; judge each unit apart, as with " + plot.UnitCondition(stated[0]))
 	}

@@ -47,9 +47,9 @@ otherwise. The exit code is 0 if met, 1 if missed, 6 if undecided and 3 without 
 With --by node, --group-by or --step, each result has its own verdict; the exit code is 1
 if any is missed, or else 6 if any is undecided.
 
-A note gives the reason for "undecided": the threshold cuts a bin, the buckets are much
-wider than the window or step, a part of it has expired, values have lost their labels,
---failed misses the failed requests, or a check did not finish.
+A note gives the reason for "undecided", and a remedy: the threshold cuts a bin, old
+buckets do not fit the window or a step, values have expired, were lost or have lost their
+labels, the selector or --failed names an unknown label, or a check did not finish.
 
 A verdict judges only the values that exist. If past days of the window have none, slo gives
 the days with values and the longest gap, or hours in a window under two days. Gaps do not
