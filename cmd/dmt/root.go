@@ -114,8 +114,8 @@ Exit codes:
   4  unavailable (no leader, no quorum, timeout)
   5  rejected (limits)
   6  undecided (dmt slo), or an unknown value (dmt query -o value)
-  7  partial result (--partial, dmt changes), or a CSV of another window (dmt outliers,
-     dmt explain); it takes the place of 0, 3 and the verdicts of dmt slo`
+  7  partial result (--partial, dmt changes); it takes the place of 0, 3 and the verdicts
+     of dmt slo`
 
 // newRootCmd builds a command tree.
 func newRootCmd(s cli.Streams, include []subcommand) *cobra.Command {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"sync"
 	"text/tabwriter"
@@ -19,7 +18,6 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
-	"github.com/distributed-median-tracker/dmt/internal/query/widening"
 )
 
 // Output holds the output flags and formats results accordingly.
@@ -35,7 +33,7 @@ type Output struct {
 	// OffersValue makes Flags accept the format "value". It prints the first cell of each row.
 	OffersValue     bool
 	hasUnknownValue bool
-	windowError     error // see CheckWindow
+	HasOtherWindow  bool // the result is far from the requested window, so "value" writes NaN
 
 	MissingClusters []string // sorted names of the clusters that the result lacks; see Connection.PartialFlag
 	noteUpperBounds func()   // notes once that node counts are upper bounds
@@ -144,7 +142,7 @@ func (o *Output) WriteList(w io.Writer, t Table, jsonKey string, list []proto.Me
 func (o *Output) writeValues(w io.Writer, t Table) error {
 	var b bytes.Buffer
 	for _, row := range t.Rows {
-		if o.windowError != nil {
+		if o.HasOtherWindow {
 			row = Row{}.Numbers("NaN")
 		}
 		o.hasUnknownValue = o.hasUnknownValue || row[0].Kind == UnknownCell
@@ -156,25 +154,13 @@ func (o *Output) writeValues(w io.Writer, t Table) error {
 
 // UnknownValueError returns an error with ExitUndecided if the format "value" has written NaN.
 func (o *Output) UnknownValueError() error {
-	if !o.hasUnknownValue {
-		return o.windowError
+	if o.HasOtherWindow {
+		return ExitError{Code: ExitUndecided, Err: errors.New("the result covers other time than was requested; choose the window of the warning, or use -o csv")}
 	}
-	return ExitError{Code: ExitUndecided, Err: errors.New("a quantile is unknown, because the senders' buckets give it no upper bound; -o csv has its lower bound")}
-}
-
-// CheckWindow is for a result whose output for programs lacks its window. It returns an error if that is far from the
-// requested one, or has partly expired. The format "value" then writes NaN for the rest of the command.
-func (o *Output) CheckWindow(warnings []string, expiredBefore int64) error {
-	if o.Format != "value" && o.Format != "csv" || expiredBefore == 0 && !slices.ContainsFunc(warnings, widening.IsWarning) {
+	if !o.hasUnknownValue {
 		return nil
 	}
-
-	err := ExitError{Code: ExitPartial, Err: errors.New("the result covers other time than was requested; choose the window of the warning, or use --json")}
-	if o.Format == "value" {
-		err.Code = ExitUndecided
-		o.windowError = err
-	}
-	return err
+	return ExitError{Code: ExitUndecided, Err: errors.New("a quantile is unknown, because the senders' buckets give it no upper bound; -o csv has its lower bound")}
 }
 
 // WriteCSV writes the header and the rows. It writes nothing for a table without columns.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/api"
+	"github.com/distributed-median-tracker/dmt/internal/query/widening"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -47,7 +48,7 @@ func NoData(answer window.Answer, queryErr error) error {
 // Table returns a table with one row for each quantile, count and statistic of each result.
 func Table(o *cli.Output, answer window.Answer) cli.Table {
 	if o.Format == "value" {
-		_ = o.CheckWindow(answer.Warnings, answer.ExpiredBefore) // Output.UnknownValueError returns it
+		o.HasOtherWindow = o.HasOtherWindow || answer.ExpiredBefore != 0 || slices.ContainsFunc(answer.Warnings, widening.IsWarning)
 		return valueTable(answer)
 	}
 
