@@ -83,7 +83,7 @@ const (
 var flagEnvPolicies = map[string]flagEnvPolicy{
 	"addr": settingFlag, "ca": settingFlag, "cert": settingFlag, "key": settingFlag, "every": settingFlag, "height": settingFlag, "json": settingFlag, "max-staleness": settingFlag, "save": settingFlag,
 	"output": settingFlag, "read": settingFlag, "timeout": settingFlag, "token-file": settingFlag, "utc": settingFlag, "width": settingFlag,
-	"stall-timeout": settingFlag, "decimal": settingFlag,
+	"stall-timeout": settingFlag,
 
 	// The environment variables of these flags are safe to ignore. Omitting such a flag never makes
 	// a command change more data.

@@ -23,9 +23,8 @@ func (o *Output) SpreadsheetFlag(cmd *cobra.Command, contents string) {
 	ChoiceVar(cmd, &decimal, "decimal", "decimal separator of --spreadsheet; comma puts semicolons between the cells (default: that of the locale)", "", "point", "comma")
 
 	cmd.PreRunE = func(*cobra.Command, []string) error {
-		source, _ := flagSource(cmd.Flags().Lookup("decimal"))
 		switch {
-		case !o.Spreadsheet && source == "flag":
+		case !o.Spreadsheet && decimal != "":
 			return Usagef("--decimal needs --spreadsheet; all other output has a decimal point")
 		case !o.Spreadsheet:
 		case o.Format == "json":
