@@ -300,11 +300,8 @@ func (v *View) Warnings(ctx context.Context, name string) (warnings []string) {
 	return warnings
 }
 
-// IsLossWarning reports whether one of View.Warnings states a certain loss.
-func IsLossWarning(warning string) bool {
-	_, text, _ := strings.Cut(warning, " ") // after the name
-	return strings.HasPrefix(text, "lacks values")
-}
+// IsLossWarning reports whether one of View.Warnings states a certain loss, also after a gateway's prefix.
+func IsLossWarning(warning string) bool { return strings.Contains(warning, " lacks values") }
 
 // describeConsequence returns the effect of a problem on the count of its metric name.
 func describeConsequence(r *dmtv1.SenderOutcome) string {

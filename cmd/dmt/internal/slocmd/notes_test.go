@@ -127,6 +127,7 @@ func TestSLOJudge_WithholdsMetAfterARecentLoss(t *testing.T) {
 
 	f(0, "m lacks values: recent points have the outcome rejected", sloUndecided)
 	f(10*time.Minute, "m lacks values, and its count may also be too high", sloUndecided)
+	f(0, "cluster eu: m lacks values: recent points have the outcome rejected", sloUndecided)
 	f(time.Hour, "m lacks values: recent points have the outcome rejected", sloMet)
 	f(0, "m may lack values: recent requests were rejected whole", sloMet)
 }
