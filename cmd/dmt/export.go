@@ -109,7 +109,7 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 				return yield(part, nil)
 			})
 			if err == nil && end != nil {
-				err = checkExportIsWhole(ctx, clienthook.Of(c), q, covered.From, end.GetExpiredBefore().GetSeconds())
+				err = checkExportIsWhole(ctx, clienthook.Of(c), q, covered.From, end.GetExpiredBefore() != nil)
 			}
 			if err != nil {
 				yield(nil, err)
@@ -143,24 +143,23 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 	})
 }
 
-// checkExportIsWhole returns an error if the fleet has values of q before the buckets of its nodes. first is the start of
-// the first exported bucket, and cutoff the export's window.Answer.ExpiredBefore.
-func checkExportIsWhole(ctx context.Context, c clienthook.Client, q window.Query, first, cutoff int64) error {
+// checkExportIsWhole returns an error if the fleet has values of q before first, the start of the first exported bucket.
+// The export has expired time only if it says so, or if its window has no start.
+func checkExportIsWhole(ctx context.Context, c clienthook.Client, q window.Query, first int64, hasExpired bool) error {
 	asked, _ := q.Span.At(time.Now()) // the export has accepted it
-	if asked.From == window.MinTime { // such a window is not told of expiry
-		cutoff = first
-	}
-	if cutoff == 0 || len(q.Nodes)+len(q.Exclude) > 0 {
+	offset := int64(q.Offset / time.Second)
+	from := max(asked.From-offset, window.MinTime)
+	if from >= first || !hasExpired && from != window.MinTime || len(q.Nodes)+len(q.Exclude) > 0 {
 		return nil
 	}
 
-	before := window.Query{Metric: q.Metric, Span: window.Span{From: asked.From, To: cutoff}, Read: q.Read, MaxStaleness: q.MaxStaleness}
+	before := window.Query{Metric: q.Metric, Span: window.Span{From: from, To: first}, Read: q.Read, MaxStaleness: q.MaxStaleness}
 	answer, err := c.Query(ctx, before, clienthook.QueryOptions{PresenceOnly: true})
-	if errors.Is(err, client.ErrNoData) || answer.Span.To > cutoff { // a wide bucket has brought in exported values
+	if errors.Is(err, client.ErrNoData) || answer.Span.To > first { // a wide bucket has brought in exported values
 		return nil
 	}
 	return cmp.Or(err, cli.Failuref(`%s has values before %s that only the fleet's buckets hold, which cannot be exported; `+
-		`begin the window with --from %[2]s, or move everything with "dmt backup"`, q.Metric, window.FormatTime(cutoff)))
+		`begin the window with --from %s, or move everything with "dmt backup"`, q.Metric, window.FormatTime(first), window.FormatTime(first+offset)))
 }
 
 // exportBufferBytes is the amount of output buffered per write. It equals the capacity of a pipe,
