@@ -27,6 +27,7 @@ type Connection struct {
 	Partial        bool        // value of --partial
 	AcceptsGateway bool        // the command is of the kind Changes, but has a use on a gateway
 	OnWatchOutage  func(error) // as in client.Options
+	WasReached     bool        // a member has responded at any time, so the cluster exists
 
 	// OnPartial is as in client.Options, for a command that has no --partial.
 	OnPartial func(missingClusters []string)
@@ -145,14 +146,6 @@ func (e timeoutError) Error() string {
 // operation, such as a progress poll of "dmt verify".
 const RequestTimeout = 15 * time.Second
 
-// respondedAnnotation marks the flag --addr once any member has responded to the command.
-const respondedAnnotation = "responded"
-
-// hasResponded reports whether a member has responded to cmd, which may be nil.
-func hasResponded(cmd *cobra.Command) bool {
-	return cmd != nil && cmd.Flag("addr") != nil && cmd.Flag("addr").Annotations[respondedAnnotation] != nil
-}
-
 // WaitForMember waits until a member responds. Call it before the first request. On a gateway, it refuses
 // a command that would change a cluster.
 func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error {
@@ -164,9 +157,7 @@ func (c *Connection) WaitForMember(ctx context.Context, cl *client.Client) error
 	if err != nil {
 		return err
 	}
-	if c.cmd != nil {
-		Must(c.cmd.Flags().SetAnnotation("addr", respondedAnnotation, []string{}))
-	}
+	c.WasReached = true
 	return c.refuseChange(ctx, cl)
 }
 
@@ -176,12 +167,20 @@ func (c *Connection) WithAddresses(err error) error {
 	if ExitCode(err) != ExitUnavailable {
 		return err
 	}
-	err = fmt.Errorf("%w; tried %s", err, strings.Join(c.Addrs, ", "))
+	err = triedError{fmt.Errorf("%w; tried %s", err, strings.Join(c.Addrs, ", ")), c.WasReached}
 	if c.memberResponded && !c.IsGateway() {
 		return c.explainIfLeaderless(err)
 	}
 	return err
 }
+
+// triedError is an "unavailable" error that names the addresses.
+type triedError struct {
+	error
+	wasReached bool
+}
+
+func (e triedError) Unwrap() error { return e.error }
 
 // leaderlessError is an error caused by the cluster having no leader.
 type leaderlessError struct {

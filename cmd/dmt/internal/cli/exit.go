@@ -157,6 +157,7 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 	Notef(w, "dmt: %s", shortenLines(err.Error()))
 
 	var leaderless leaderlessError
+	tried, _ := errors.AsType[triedError](err)
 	empty, _ := errors.AsType[EmptyWindowError](err)
 	detail, _ := api.FromError(err) // nil if there is none
 	switch {
@@ -194,7 +195,7 @@ func ReportError(w io.Writer, cmd *cobra.Command, err error) {
 		Notef(w, `Check the disk, and any member or pipe that the command uses. If it is only slow, raise --stall-timeout.`)
 	case errors.As(err, new(timeoutError)):
 		Notef(w, `The cluster responded, but did not finish in time. Raise --timeout, or narrow the window or selector of a query.`)
-	case ExitCode(err) == ExitUnavailable && (hasResponded(cmd) || detail.GetReason() != ""):
+	case ExitCode(err) == ExitUnavailable && (tried.wasReached || detail.GetReason() != ""):
 		Notef(w, `"dmt status" shows the alarms, and which members are reachable.`)
 	case ExitCode(err) == ExitUnavailable:
 		Notef(w, `Is a cluster running there? If that member is down, list the others in --addr or DMT_ADDR, separated by commas. `+
