@@ -3,7 +3,10 @@ package server
 import (
 	"context"
 	"encoding/hex"
+	"errors"
 	"time"
+
+	"connectrpc.com/connect"
 
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
@@ -51,6 +54,10 @@ func (s *Server) applyPendingTokenReset(dir string) error {
 		if c, err = s.peers.Clients(s.forwarder.Leader().Address); err == nil {
 			_, err = c.Peer.ResetToken(ctx, req)
 		}
+	}
+	if ce, ok := errors.AsType[*connect.Error](err); ok && ce.Code() == connect.CodeFailedPrecondition && r.Refusal == "" {
+		r.Refusal = ce.Message()
+		return errors.Join(err, r.Write(dir))
 	}
 	if err != nil {
 		return err

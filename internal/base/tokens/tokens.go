@@ -111,6 +111,9 @@ func Parse(text string) (string, error) {
 type Reset struct {
 	Name string `json:"name"`
 	Hash string `json:"secret_sha256"` // hex-encoded SHA-256 of the secret
+
+	// Refusal is set by the member if the cluster rejects the request, which it still retries.
+	Refusal string `json:"refusal,omitempty"`
 }
 
 func resetPath(dir string) string { return filepath.Join(dir, "token-reset") }
@@ -119,7 +122,12 @@ func resetPath(dir string) string { return filepath.Join(dir, "token-reset") }
 // it is running and has a leader.
 func RequestReset(dir, name, secret string) error {
 	hash := Hash(secret)
-	text, err := json.Marshal(Reset{name, hex.EncodeToString(hash[:])})
+	return Reset{Name: name, Hash: hex.EncodeToString(hash[:])}.Write(dir)
+}
+
+// Write replaces the request in a data directory.
+func (r Reset) Write(dir string) error {
+	text, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}

@@ -78,7 +78,7 @@ func runTokenReset(ctx context.Context, s cli.Streams, a *tokenResetArgs) error 
 	case granted:
 		cli.Notef(s.Err, "token %s is now valid", a.name)
 	default:
-		cli.Notef(s.Err, "token %s becomes valid once a member runs on %s and is connected to a leader; if one does, its log has the cause", a.name, a.dir)
+		cli.Notef(s.Err, "token %s becomes valid once a member runs on %s and is connected to a leader", a.name, a.dir)
 	}
 	return nil
 }
@@ -90,8 +90,11 @@ func awaitTokenReset(ctx context.Context, dir string) (bool, error) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		if r, err := tokens.PendingReset(dir); r == nil || err != nil {
+		switch r, err := tokens.PendingReset(dir); {
+		case r == nil || err != nil:
 			return err == nil, err
+		case r.Refusal != "":
+			return false, fmt.Errorf("%s; the token is not valid yet, and the member keeps retrying", r.Refusal)
 		}
 		select {
 		case <-ctx.Done():
