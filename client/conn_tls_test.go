@@ -38,7 +38,7 @@ func TestTLS_ResumesUnlessTheCertificateCanChange(t *testing.T) {
 		w.Header().Set("Connection", "close")
 		handler.ServeHTTP(w, r)
 	}))
-	server.TLS = certs.ServerConfig(open("m"), nil)
+	server.TLS = certs.ServerConfig(open("m"), nil, nil)
 	server.StartTLS()
 	defer server.Close()
 

@@ -107,10 +107,6 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	if err != nil {
 		return err
 	}
-	secret, err := member.DefaultSecret(logger)
-	if err != nil {
-		return err
-	}
 	listeners, err := a.listen(ctx)
 	if err != nil {
 		return err
@@ -121,7 +117,7 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	}
 
 	// All servers share the memory of this process.
-	shared := server.Options{Logger: logger, DefaultSecret: secret}
+	shared := server.Options{Logger: logger, DefaultSecret: member.DefaultSecret(logger)}
 	member.LimitMemory(&shared)
 	shared.QueryBudget = server.NewQueryBudget(ctx, shared)
 

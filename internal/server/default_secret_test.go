@@ -14,6 +14,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
 	"github.com/distributed-median-tracker/dmt/internal/server"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
+	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -27,7 +28,7 @@ func newSecret(t *testing.T) *certs.Identity {
 }
 
 // A cluster is open with any mix of secrets. It gets its first token only when all members share one, then
-// excludes a member without it, and can still move to certificates member by member.
+// excludes a member without it, and can still move to a member secret or to certificates member by member.
 func TestDefaultSecret_IsRequiredWithTokens(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T) {
@@ -77,11 +78,59 @@ func TestDefaultSecret_IsRequiredWithTokens(t *testing.T) {
 		}
 		restart(2, shared)
 
-		certificates := loadKeyPair(t, makeCA(t), "member")
-		for _, policy := range []server.PlainText{server.PlainDialed, server.PlainAccepted, server.PlainRefused} {
+		adopt := func(certificates, secret *certs.Identity) {
+			for _, policy := range []server.PlainText{server.PlainDialed, server.PlainAccepted, server.PlainRefused} {
+				for _, m := range members {
+					m.options.MemberSecret = secret
+					m.restart(t, certificates, policy)
+					checkConnected(string(policy), true, true, true)
+				}
+			}
+		}
+		adopt(nil, newSecret(t))
+
+		// A copy of the default secret serves as a member secret.
+		for i, secret := range []*certs.Identity{shared, nil, nil} {
+			members[i].options.MemberSecret = secret
+			restart(i, shared)
+		}
+		checkConnected("copy", true, true, true)
+		members[0].options.MemberSecret = nil
+		restart(0, shared)
+
+		adopt(loadKeyPair(t, makeCA(t), "member"), nil)
+	})
+}
+
+// A member without the secret escapes the check of the first token, as one that stalls does. Its Raft connections must
+// not go on carrying the log.
+func TestDefaultSecret_FirstTokenEndsPlainConnections(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T) {
+		members, shared := newMembers(t), newSecret(t)
+		for i, secret := range []*certs.Identity{shared, shared, nil} {
+			members[i].options.DefaultSecret = secret
+			members[i].restart(t, nil, "")
+			defer members[i].srv.Kill()
+		}
+		time.Sleep(15 * time.Second)
+
+		setToken := func(name string) {
+			token := &storage.Token{Name: name, Role: tokens.RoleAdmin, Secrets: []storage.Secret{{Hash: tokens.Hash(name)}}}
 			for _, m := range members {
-				m.restart(t, certificates, policy)
-				checkConnected(string(policy), true, true, true)
+				if m.srv.Node().IsLeader() && m.srv.Node().SetToken(t.Context(), token) == nil {
+					time.Sleep(15 * time.Second)
+					return
+				}
+			}
+			t.Fatalf("no member has created the token %s", name)
+		}
+		setToken("first")
+		setToken("second")
+
+		for i, want := range []bool{true, true, false} {
+			if got := members[i].srv.Node().Store().Tokens(); (len(got) == 2) != want {
+				t.Errorf("member %d has %d tokens, want both: %v", i, len(got), want)
 			}
 		}
 	})

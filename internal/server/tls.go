@@ -65,7 +65,7 @@ func (o *Options) allowsRemoteConnections() bool {
 
 // NeedsDefaultSecret reports whether a member with these options uses DefaultSecret.
 func (o *Options) NeedsDefaultSecret() bool {
-	return o.MemberSecret == nil && !o.allowsRemoteConnections()
+	return !o.Insecure && !o.tlsPolicy().requiresMemberTLS()
 }
 
 // certificateAlarms returns the alarms about this member's certificates and member secret.
@@ -115,7 +115,7 @@ func (s *Server) hasUnprotectedMemberRoutes() bool {
 // It waits until the cluster has a token, and then logs the warning once. It returns at once if
 // members must use TLS.
 func (s *Server) warnIfMemberRoutesUnprotected() {
-	if s.tlsPolicy.requiresMemberTLS() || s.tlsPolicy.hasDefaultSecret {
+	if s.tlsPolicy.requiresMemberTLS() {
 		return
 	}
 	for !s.hasUnprotectedMemberRoutes() {

@@ -180,16 +180,17 @@ func chainExpiry(chain []*x509.Certificate) time.Time {
 	return slices.MinFunc(chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter
 }
 
-// ServerConfig returns the TLS configuration of a member's port. Its arguments are the identity
-// from certificate files (Open) and the identity from a member secret (OpenSecret). One of them may
-// be nil. With certificate files, a client may connect without a certificate, but not with one from
-// another CA.
-func ServerConfig(certificates, secret *Identity) *tls.Config {
+// ServerConfig returns the TLS configuration of a member's port. Its arguments are the identities from certificate
+// files (Open), from a member secret and from a default secret. Any may be nil, and one secret stands in for the other.
+// With certificate files, a client may connect without a certificate, but not with one from another CA.
+func ServerConfig(certificates, secret, defaultSecret *Identity) *tls.Config {
+	secrets := map[string]*Identity{secretServerName: cmp.Or(secret, defaultSecret), defaultServerName: cmp.Or(defaultSecret, secret)}
 	forClient := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		id, clientAuth := certificates, tls.VerifyClientCertIfGiven
-		if secret != nil && hello.ServerName == secretServerName {
-			id, clientAuth = secret, tls.RequireAndVerifyClientCert
-		} else if id == nil {
+		id, clientAuth := secrets[hello.ServerName], tls.RequireAndVerifyClientCert
+		if id == nil {
+			id, clientAuth = certificates, tls.VerifyClientCertIfGiven
+		}
+		if id == nil {
 			// Respond like a port without TLS, so that the client does not blame its CA.
 			_, err := hello.Conn.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 			return nil, cmp.Or(err, errors.New("this member has no certificate: connect without TLS"))
@@ -200,7 +201,7 @@ func ServerConfig(certificates, secret *Identity) *tls.Config {
 			ClientAuth: clientAuth, ClientCAs: creds.caPool,
 			NextProtos: []string{"h2", "http/1.1"},
 			// crypto/tls resumes a session only while its client certificate is valid under ClientCAs.
-			SessionTicketsDisabled: id == secret,
+			SessionTicketsDisabled: id != certificates,
 		}, nil
 	}
 	return &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: forClient}

@@ -172,7 +172,7 @@ func TestServerConfig_ResumesNoSessionOfAReplacedCA(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		server, client := ServerConfig(id, nil), id.Client()
+		server, client := ServerConfig(id, nil, nil), id.Client()
 		client.ServerName = "localhost"
 		client.InsecureSkipVerify = true
 		client.ClientSessionCache = tls.NewLRUClientSessionCache(1)

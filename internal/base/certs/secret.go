@@ -25,9 +25,10 @@ const (
 	secretKeyInfo = "dmt member secret v1"
 	secretCAName  = "dmt member secret"
 
-	// secretServerName is the TLS server name (SNI) with which a peer requests the certificate
-	// derived from the member secret.
-	secretServerName = "member.dmt.invalid"
+	// A peer requests the certificate of the member secret or of the default secret with these TLS
+	// server names (SNI). A member has both while its cluster adopts a member secret.
+	secretServerName  = "member.dmt.invalid"
+	defaultServerName = "default.dmt.invalid"
 
 	// minSecretLength is long enough to rule out passwords. Anyone who reaches the port sees the
 	// public key that is derived from the secret, and can test guesses against it offline.
@@ -49,6 +50,11 @@ func OpenSecret(path string) (*Identity, error) {
 		}
 		return creds, nil
 	})
+}
+
+// AsDefault returns the identity of a secret for dialling, which requests the peer's default secret.
+func (id *Identity) AsDefault() *Identity {
+	return &Identity{loaded: id.loaded, serverName: defaultServerName}
 }
 
 // NewSecret is OpenSecret for a secret that has no file.
@@ -99,7 +105,10 @@ func deriveCertificates(secret string) (*x509.Certificate, tls.Certificate, erro
 	if ca, err = sign(ca, ca); err != nil {
 		return nil, tls.Certificate{}, err
 	}
-	leaf, err := sign(&x509.Certificate{Subject: pkix.Name{CommonName: "member", OrganizationalUnit: []string{Member}}, DNSNames: []string{secretServerName}}, ca)
+	leaf, err := sign(&x509.Certificate{
+		Subject:  pkix.Name{CommonName: "member", OrganizationalUnit: []string{Member}},
+		DNSNames: []string{secretServerName, defaultServerName},
+	}, ca)
 	if err != nil {
 		return nil, tls.Certificate{}, err
 	}

@@ -68,7 +68,7 @@ func TestSecret_BothPeersMustShareIt(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
-		l = tls.NewListener(l, ServerConfig(nil, server))
+		l = tls.NewListener(l, ServerConfig(nil, server, nil))
 		f := func(dialerText, serverText string, want bool) {
 			t.Helper()
 			write(dialer.files.Key, dialerText)

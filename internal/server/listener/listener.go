@@ -30,8 +30,9 @@ type Config struct {
 	IsGateway   bool         // no member dials the port, so it needs neither an address to advertise nor a member certificate
 	AllowRemote bool         // permits addresses other than loopback
 
-	Certificates *certs.Identity // enables TLS
-	MemberSecret *certs.Identity // enables TLS for members
+	Certificates  *certs.Identity // enables TLS
+	MemberSecret  *certs.Identity // enables TLS for members
+	DefaultSecret *certs.Identity // likewise
 	// FirstByteTimeout limits the wait for the first byte of a new connection, and separately the
 	// duration of its TLS handshake. It applies only if TLS is enabled.
 	FirstByteTimeout time.Duration
@@ -65,8 +66,9 @@ func Listen(ctx context.Context, cfg Config) (*Listener, error) {
 	maxConns := cmp.Or(cfg.MaxConnections, defaultMaxConns(cfg.MemoryBytes, maxOpenFiles()))
 	l := &Listener{advertiseAddr: advertise, connLimiter: newConnLimiter(maxConns, cfg.MaxConnectionsPerAddress)}
 	l.Listener = limitedListener{bound, l.connLimiter}
-	if cfg.Certificates != nil || cfg.MemberSecret != nil {
-		l.Listener = newTLSDetectingListener(l.Listener, certs.ServerConfig(cfg.Certificates, cfg.MemberSecret), cfg.FirstByteTimeout, cfg.OnHandshakeError)
+	if cmp.Or(cfg.Certificates, cfg.MemberSecret, cfg.DefaultSecret) != nil {
+		config := certs.ServerConfig(cfg.Certificates, cfg.MemberSecret, cfg.DefaultSecret)
+		l.Listener = newTLSDetectingListener(l.Listener, config, cfg.FirstByteTimeout, cfg.OnHandshakeError)
 	}
 	return l, nil
 }

@@ -8,6 +8,7 @@ package transport
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -164,10 +165,22 @@ func (l *Layer) untrackConn(c *raftConn) {
 
 // Disconnect closes all connections to and from peer.
 func (l *Layer) Disconnect(peer raft.ServerID) {
+	l.disconnectIf(func(c *raftConn) bool { return c.peer == peer })
+}
+
+// DisconnectPlainText closes all connections that do not use TLS.
+func (l *Layer) DisconnectPlainText() {
+	l.disconnectIf(func(c *raftConn) bool {
+		_, isTLS := c.Conn.(*tls.Conn)
+		return !isTLS
+	})
+}
+
+func (l *Layer) disconnectIf(matches func(*raftConn) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for c := range l.conns {
-		if c.peer == peer {
+		if matches(c) {
 			_ = c.Conn.Close() // Raft then gets an error and calls raftConn.Close, which removes c from conns
 		}
 	}

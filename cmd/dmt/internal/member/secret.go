@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 	"github.com/distributed-median-tracker/dmt/internal/base/certs"
 	"github.com/distributed-median-tracker/dmt/internal/base/fileops"
 	"github.com/distributed-median-tracker/dmt/internal/base/tokens"
@@ -30,13 +31,14 @@ func OpenSecret(path string, log *slog.Logger) (*certs.Identity, error) {
 
 // DefaultSecret returns the secret that all members of this user share. If its file is unusable, as without a home
 // directory, it returns a secret of this process, which suffices for a single server and for "dmt local".
-func DefaultSecret(log *slog.Logger) (*certs.Identity, error) {
+func DefaultSecret(log *slog.Logger) *certs.Identity {
 	secret, err := openUserSecret(log)
-	if err == nil {
-		return secret, nil
+	if err != nil {
+		log.Info("with tokens, members in other processes need --member-secret-file", "cause", err)
+		secret, err = certs.NewSecret(tokens.New())
+		cli.Must(err)
 	}
-	log.Info("with tokens, members in other processes need --member-secret-file", "cause", err)
-	return certs.NewSecret(tokens.New())
+	return secret
 }
 
 func openUserSecret(log *slog.Logger) (*certs.Identity, error) {

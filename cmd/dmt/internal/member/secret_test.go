@@ -10,13 +10,8 @@ import (
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
 )
 
-func defaultPublicKey(t *testing.T) string {
-	secret, err := DefaultSecret(cli.Discard)
-	if err != nil {
-		t.Error(err)
-		return ""
-	}
-	cert, _ := secret.Client().GetClientCertificate(nil)
+func defaultPublicKey() string {
+	cert, _ := DefaultSecret(cli.Discard).Client().GetClientCertificate(nil)
 	return string(cert.Leaf.RawSubjectPublicKeyInfo)
 }
 
@@ -27,7 +22,7 @@ func TestDefaultSecret_IsSharedByMembersThatStartTogether(t *testing.T) {
 	keys := make([]string, 8)
 	var starts sync.WaitGroup
 	for i := range keys {
-		starts.Go(func() { keys[i] = defaultPublicKey(t) })
+		starts.Go(func() { keys[i] = defaultPublicKey() })
 	}
 	starts.Wait()
 
@@ -50,7 +45,7 @@ func TestDefaultSecret_IsRandomWithoutADirectory(t *testing.T) {
 	if err := writeFile(os.Getenv("XDG_CONFIG_HOME"), ""); err != nil {
 		t.Fatal(err)
 	}
-	if defaultPublicKey(t) == defaultPublicKey(t) {
+	if first := defaultPublicKey(); first == defaultPublicKey() {
 		t.Error("two processes have the same secret, want random ones")
 	}
 }
