@@ -57,6 +57,10 @@ func TestDefaultSecret_IsRequiredWithTokens(t *testing.T) {
 		for _, other := range []*certs.Identity{nil, newSecret(t)} {
 			restart(2, other)
 			checkConnected("open", true, true, true)
+			for other == nil && members[2].srv.Node().IsLeader() { // only a leader with a default secret checks the members
+				restart(2, nil)
+				checkConnected("open", true, true, true)
+			}
 
 			hash := tokens.Hash(tokens.New())
 			_, err := a.tracker().SetToken(t.Context(), &dmtv1.SetTokenRequest{Token: &dmtv1.Token{Name: "admin", Role: "admin"}, SecretSha256: hash[:]})
