@@ -25,8 +25,8 @@ const (
 	// cacheChunkBytes is the size at which a chunk ends. A pass over the end of a file reads a whole one.
 	cacheChunkBytes = 256 << 10
 
-	// cacheMemoryBytes is the size above which the chunks go to a temporary file.
-	cacheMemoryBytes = 8 << 20
+	// cacheMemoryBytes is the size above which the chunks go to a temporary file. With less, small files need one too.
+	cacheMemoryBytes = 1 << 20
 )
 
 // rowCache holds the rows of all files of a command, in chunks that can be decoded on their own.
