@@ -335,10 +335,11 @@ func (m *fleetModel) addOTLP(s otlpSender) {
 		if exports[i].enriched {
 			resource = slices.Concat(resource, s.addedAttributes)
 		}
-		requests = append(requests, fleetExport(m.t, resource, s.cumulative, exports[i].points))
+		request := fleetExport(m.t, resource, s.cumulative, exports[i].points)
 		if s.cumulative {
-			model.receive(exports[i])
+			request.mayConflict = model.receive(exports[i])
 		}
+		requests = append(requests, request)
 	}
 	m.senders = append(m.senders, requests)
 }
@@ -404,11 +405,13 @@ type cumulativeKey struct {
 }
 
 type cumulativeState struct {
-	enriched bool
-	total    uint64 // values that were ingested or are part of the baseline
+	enriched   bool
+	total      uint64 // values that were ingested or are part of the baseline
+	baselineAt time.Time
 }
 
-func (c *cumulativeModel) receive(e otlpExport) {
+// receive reports whether the export has a point from before a baseline. Its values are dropped, so it is rejected.
+func (c *cumulativeModel) receive(e otlpExport) (isLate bool) {
 	if _, ok := c.firstExportAt[e.enriched]; !ok {
 		c.firstExportAt[e.enriched] = e.points[0].at
 	}
@@ -420,18 +423,21 @@ func (c *cumulativeModel) receive(e otlpExport) {
 			c.streams[key] = s
 			if young := p.at.Sub(p.start) <= stream.MaxStartAge; !young && !p.at.After(c.firstExportAt[e.enriched]) {
 				s.total = p.bins.total() // the point is a baseline, so its values are not ingested
+				s.baselineAt = p.at
 			}
 		}
+		isLate = isLate || p.at.Before(s.baselineAt)
 		total := max(s.total, p.bins.total())
 		c.want[p.fleetMetric] += total - s.total
 		s.total, s.enriched = total, e.enriched
 	}
 	for _, s := range c.streams {
 		if s.enriched != e.enriched {
-			return
+			return isLate
 		}
 	}
 	delete(c.firstExportAt, !e.enriched) // a sender's record is deleted with its last stream
+	return isLate
 }
 
 // addJobs adds short, overlapping jobs that have one resource and export once.
