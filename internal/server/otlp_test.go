@@ -336,7 +336,7 @@ func TestOTLP_PointsWaitForTheClockOfALeaderThatHasJustStarted(t *testing.T) {
 				t.Errorf("export of %v: %d %q, %v, want %d %q", times, status, response, err, wantStatus, want)
 			}
 		}
-		f(503, "correct the clock", began)
+		f(503, `its values of \"m\" wait: correct the clock`, began)
 
 		clock.advance(3 * time.Hour)
 		time.Sleep(15 * time.Second)

@@ -55,17 +55,18 @@ func (in *Ingester) checkClocks(v *validate.Validator, report *dmtv1.ClockReport
 			if !mustWait || window.CheckNode(e.GetNode()) != nil {
 				continue
 			}
-			return in.RaiseClockAlarm(e.GetNode(), senderClock)
+			return in.RaiseClockAlarm(window.Metric(e.GetMetric()), e.GetNode(), senderClock)
 		}
 	}
 	return nil
 }
 
 // RaiseClockAlarm raises the alarm clocks_differ, and returns the temporary error that makes the node's write wait.
-func (in *Ingester) RaiseClockAlarm(node string, senderClock time.Time) error {
+// It names the metric, because an exporter may give up, and log nothing.
+func (in *Ingester) RaiseClockAlarm(metric window.Metric, node string, senderClock time.Time) error {
 	logClock := time.UnixMilli(in.Node.ClockMs())
-	text := fmt.Sprintf("the cluster's clock is %s, but that of the node %q is %s, so its values wait: correct the clock that is wrong",
-		window.FormatTime(logClock.Unix()), node, window.FormatTime(senderClock.Unix()))
+	text := fmt.Sprintf("the cluster's clock is %s, but that of the node %q is %s, so its values of %.200q wait: correct the clock that is wrong",
+		window.FormatTime(logClock.Unix()), node, window.FormatTime(senderClock.Unix()), metric.Name())
 	in.clockAlarm.Store(&clockAlarm{text: text, raisedAt: time.Now(), logClock: logClock})
 
 	detail := api.ErrorDetail{Reason: api.ReasonClocksDiffer, RetryAfterMs: api.ShortRetryMs}

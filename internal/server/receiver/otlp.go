@@ -76,7 +76,7 @@ func (rc *Receiver) checkBootClock(points []intake.Point) error {
 	if slices.ContainsFunc(points, func(p intake.Point) bool { return !v.IsTooNew(bucketStartOf(&v, p)) }) {
 		return nil
 	}
-	return rc.core.RaiseClockAlarm(points[0].Node, time.Unix(0, points[0].At))
+	return rc.core.RaiseClockAlarm(points[0].Metric, points[0].Node, time.Unix(0, points[0].At))
 }
 
 // describeMislabelledExport returns a clause for the error if a payload contradicts its headers, or else "".
