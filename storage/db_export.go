@@ -17,7 +17,8 @@ import (
 // row per metric, node and bucket of the finest retained tier, sorted by metric, time and node. A row with
 // coarse values has their bucket width; see Coarse.
 //
-// It returns the same errors as Query. If onPart is too slow, or BoundExports aborts the export, it
+// It returns the same errors as Query, and rejects a span with selected values that only fleet rows
+// still hold. If onPart is too slow, or BoundExports aborts the export, it
 // returns ErrSlowReader once onPart returns. onPart owns the rows, and must not read from the DB.
 //
 // grid is as in federation.Options.Grid.

@@ -144,6 +144,9 @@ func (e *sketchExporter) run(p *planner) error {
 	if q := &p.query; q.Align == window.Strict && (!q.Span.Aligned(p.cluster.Tiers.Base()) || plan.moveEnds() != q.Span) {
 		return alignmentError(grid, q.Span, span, q.Zone)
 	}
+	if err := p.checkExportIsWhole(); err != nil {
+		return err
+	}
 
 	groups, err := p.groupByMetric(sourceRequest{span: span, nodes: p.nodeFilter.listedSet})
 	if err != nil {
@@ -178,6 +181,32 @@ func (e *sketchExporter) run(p *planner) error {
 		}
 	}
 	return e.sendPendingRows()
+}
+
+// checkExportIsWhole rejects a window in which a selected series has values that only fleet rows still hold.
+func (p *planner) checkExportIsWhole() error {
+	cutoff := p.snapshotState.oldestRetainedTime(nodeRows)
+	span := window.Span{From: p.query.Span.From, To: min(p.query.Span.To, cutoff)}
+	if span.From >= span.To {
+		return nil
+	}
+
+	lowResolution, err := p.findLowResolutionSpans()
+	if err != nil {
+		return err
+	}
+	grid := p.newRowGrid(fleetRows, lowResolution)
+	span = grid.alignOutward(span)
+
+	var nodes rows.NodeSet
+	err = p.eachSelectedSource(sourceRequest{span: span, nodes: p.nodeFilter.listedSet}, func(src source, _ []window.Label) error {
+		return p.eachBucket([]source{src}, grid.cover(span), func(b bucketRows) error { return p.addNodesOf(&b, &nodes) })
+	})
+	if err != nil || !slices.ContainsFunc(nodes.AppendTo(nil), p.nodeFilter.selects) {
+		return err
+	}
+	return &window.InputError{Field: "from", Reason: window.ReasonRange, Message: "only the fleet's buckets hold the values before " +
+		window.FormatTime(cutoff) + `, and those cannot be exported; begin the window at that time, or move everything with "dmt backup"`}
 }
 
 // widenIfCoarse returns the bucket that a row stands for. Coarse values are stored at the start of their wide bucket.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -45,8 +44,8 @@ retained. Each line has the bins, for other programs, and the encoded sketch, wh
 load" imports into another cluster.
 
 An export has only the buckets of single nodes, which are widened and expire sooner than
-those of the fleet. It fails if the window has values that only the fleet's buckets hold.
-To move a cluster with all its detail, use "dmt backup".
+those of the fleet. It is refused if only the fleet's buckets hold some of the selected
+values. To move a cluster with all its detail, use "dmt backup".
 
 The export is a consistent snapshot. If the exit code is not 0, lines may be missing:
 the --save file appears only once it is complete, and partial output on stdout ends with
@@ -108,9 +107,6 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 				}
 				return yield(part, nil)
 			})
-			if err == nil && end != nil {
-				err = checkExportIsWhole(ctx, clienthook.Of(c), q, covered.From, end.GetExpiredBefore() != nil)
-			}
 			if err != nil {
 				yield(nil, err)
 			}
@@ -141,25 +137,6 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 		}
 		return err
 	})
-}
-
-// checkExportIsWhole returns an error if the fleet has values of q before first, the start of the first exported bucket.
-// The export has expired time only if it says so, or if its window has no start.
-func checkExportIsWhole(ctx context.Context, c clienthook.Client, q window.Query, first int64, hasExpired bool) error {
-	asked, _ := q.Span.At(time.Now()) // the export has accepted it
-	offset := int64(q.Offset / time.Second)
-	from := max(asked.From-offset, window.MinTime)
-	if from >= first || !hasExpired && from != window.MinTime || len(q.Nodes)+len(q.Exclude) > 0 {
-		return nil
-	}
-
-	before := window.Query{Metric: q.Metric, Span: window.Span{From: from, To: first}, Read: q.Read, MaxStaleness: q.MaxStaleness}
-	answer, err := c.Query(ctx, before, clienthook.QueryOptions{PresenceOnly: true})
-	if errors.Is(err, client.ErrNoData) || answer.Span.To > first { // a wide bucket has brought in exported values
-		return nil
-	}
-	return cmp.Or(err, cli.Failuref(`%s has values before %s that only the fleet's buckets hold, which cannot be exported; `+
-		`begin the window with --from %s, or move everything with "dmt backup"`, q.Metric, window.FormatTime(first), window.FormatTime(first+offset)))
 }
 
 // exportBufferBytes is the amount of output buffered per write. It equals the capacity of a pipe,
