@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"testing"
 	"time"
@@ -26,10 +27,15 @@ func sameSketches(t failer, db *DB, q window.Query) {
 		t.Fatal(err)
 	}
 	clone := func(r Row) Row { r.Sketch = slices.Clone(r.Sketch); return r }
-	var want, got []Row
+	var want, got, fleet []Row
 	index, err := db.Walk(ctx, func(r Row) error {
 		inside := q.Span.IsAll() || !r.Bucket.Span().Intersect(q.Span).Empty()
-		if r.Node != window.AllNodes && r.Quarantined == q.Quarantined && inside && sel.Match(r.Metric) && nodes.Match(r.Node) {
+		switch {
+		case r.Quarantined != q.Quarantined || !inside || !sel.Match(r.Metric):
+		case r.Node == window.AllNodes:
+			r.Nodes = slices.Clone(r.Nodes)
+			fleet = append(fleet, r)
+		case nodes.Match(r.Node):
 			want = append(want, clone(r))
 		}
 		return nil
@@ -40,7 +46,35 @@ func sameSketches(t failer, db *DB, q window.Query) {
 	slices.SortFunc(want, func(a, b Row) int {
 		return cmp.Or(cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Bucket.Start, b.Bucket.Start), cmp.Compare(a.Node, b.Node))
 	})
-	at, err := db.Sketches(ctx, q, federation.Grid{}, func(part []Row) error { got = append(got, part...); return nil })
+
+	// The export is refused exactly if a fleet row lists a selected node whose own row is gone.
+	var wholeFrom int64
+	for _, f := range fleet {
+		for _, node := range f.Nodes {
+			covers := func(r Row) bool {
+				return r.Metric == f.Metric && r.Node == node && r.Bucket.Span().Overlaps(f.Bucket.Span())
+			}
+			if nodes.Match(node) && !slices.ContainsFunc(want, covers) {
+				wholeFrom = max(wholeFrom, f.Bucket.End())
+			}
+		}
+	}
+	collect := func(part []Row) error { got = append(got, part...); return nil }
+	if wholeFrom != 0 {
+		_, err := db.Sketches(ctx, q, federation.Grid{}, collect)
+		if e, ok := errors.AsType[*window.InputError](err); !ok || e.Reason != window.ReasonRange || len(got) > 0 {
+			t.Fatal(fmt.Sprintf("Sketches(%+v) = %d rows, %v, want a refusal for the values before %d", q, len(got), err, wholeFrom))
+		}
+		if q.Span.IsAll() {
+			q.Span = allTime
+		}
+		q.Span.From = wholeFrom
+		if q.Span.From >= q.Span.To {
+			return
+		}
+	}
+
+	at, err := db.Sketches(ctx, q, federation.Grid{}, collect)
 	same := slices.EqualFunc(got, want, func(a, b Row) bool {
 		return a.Metric == b.Metric && a.Node == b.Node && a.Bucket == b.Bucket && string(a.Sketch) == string(b.Sketch)
 	})
@@ -62,7 +96,15 @@ func sameBuckets(t failer, db *DB, name string, span window.Span) {
 	isKnown := false
 	for _, isQuarantined := range []bool{false, true} {
 		q := window.Query{Metric: window.Metric(name + "{*}"), Span: span, Quarantined: isQuarantined}
-		_, err := db.Sketches(ctx, q, federation.Grid{}, func(part []Row) error { exported = append(exported, part...); return nil })
+		collect := func(part []Row) error { exported = append(exported, part...); return nil }
+		_, err := db.Sketches(ctx, q, federation.Grid{}, collect)
+		if e, ok := errors.AsType[*window.InputError](err); ok { // the start that it advises must work
+			from, _ := time.Parse(time.RFC3339, regexp.MustCompile(`\S+Z`).FindString(e.Message))
+			q.Span.From, err = from.Unix(), nil
+			if q.Span.From < q.Span.To {
+				_, err = db.Sketches(ctx, q, federation.Grid{}, collect)
+			}
+		}
 		if err != nil && !errors.Is(err, window.ErrUnknownMetric) {
 			t.Fatal(err)
 		}
