@@ -3,8 +3,9 @@
 //
 // An unbound port of 127.0.0.1 does not stay free: the kernel may give it to any
 // other listener or outgoing connection. Linux routes all of 127.0.0.0/8 to the
-// loopback interface and connects from 127.0.0.1, so a port of a random address
-// in that range has no such competition.
+// loopback interface and connects from 127.0.0.1, so a random address in that
+// range competes only with sockets on all addresses. The kernel gives those no
+// port below its ephemeral range.
 package loopback
 
 import (
@@ -12,27 +13,42 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"syscall"
 )
 
-// FreeAddrs returns n distinct, unused TCP addresses. It picks random IPs in 127.0.0.0/8, so that
-// other programs are unlikely to take them. Systems such as macOS have only 127.0.0.1, and lack
-// this protection.
+// Linux's ephemeral ports begin at 32768 by default.
+const minPort, maxPort = 20000, 32767
+
+// FreeAddrs returns n distinct, unused TCP addresses, with random IPs in 127.0.0.0/8. Systems such
+// as macOS have only 127.0.0.1, where other programs may take them.
 func FreeAddrs(n int) (addrs []string, err error) {
-	var listeners []net.Listener // kept open until the function returns, so that the ports are distinct
+	var probes []net.Listener // kept open until the function returns, so that the ports of 127.0.0.1 are distinct
 	defer func() {
-		for _, l := range listeners {
-			err = errors.Join(err, l.Close())
+		for _, p := range probes {
+			err = errors.Join(err, p.Close())
 		}
 	}()
-	for range n {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.%d:0", 1+rand.N(254), rand.N(256), 1+rand.N(254)))
-		if err != nil {
-			l, err = net.Listen("tcp", "127.0.0.1:0")
+
+	for len(addrs) < n {
+		// The probe has another IP, because a process that is forked meanwhile holds it open until its exec.
+		port := minPort + rand.N(maxPort-minPort+1)
+		addr, probe := randomAddr(port), randomAddr(port)
+		tcp, err := net.Listen("tcp", probe)
+		if errors.Is(err, syscall.EADDRINUSE) {
+			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("find a free loopback address: %w", err)
+			if tcp, err = net.Listen("tcp", "127.0.0.1:0"); err != nil {
+				return nil, fmt.Errorf("find a free loopback address: %w", err)
+			}
+			addr = tcp.Addr().String()
 		}
-		listeners, addrs = append(listeners, l), append(addrs, l.Addr().String())
+		probes = append(probes, tcp)
+		addrs = append(addrs, addr)
 	}
 	return addrs, nil
+}
+
+func randomAddr(port int) string {
+	return fmt.Sprintf("127.%d.%d.%d:%d", 1+rand.N(254), rand.N(256), 1+rand.N(254), port)
 }

@@ -3,6 +3,10 @@ package loopback
 import (
 	"errors"
 	"net"
+	"os/exec"
+	"runtime"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 )
@@ -27,5 +31,33 @@ func TestFreeAddrs_StayFreeWhenThePortIsTakenOnLocalhost(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer l.Close()
+	}
+}
+
+func TestFreeAddrs_CanBeBoundWhileProcessesStart(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the system has only one loopback address")
+	}
+
+	var starts sync.WaitGroup
+	defer starts.Wait()
+	var isDone atomic.Bool
+	starts.Go(func() {
+		for range 100 {
+			_ = exec.Command("true").Run() // only its fork matters
+		}
+		isDone.Store(true)
+	})
+
+	for !isDone.Load() {
+		addrs, err := FreeAddrs(1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		l, err := net.Listen("tcp", addrs[0])
+		if err != nil {
+			t.Fatalf("FreeAddrs(1) = %v, which cannot be bound: %v", addrs, err)
+		}
+		l.Close()
 	}
 }
