@@ -2,6 +2,8 @@ package otlp
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 
@@ -11,7 +13,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/distributed-median-tracker/dmt/internal/base/lazy"
 	"github.com/distributed-median-tracker/dmt/internal/base/outcome"
 	"github.com/distributed-median-tracker/dmt/internal/telemetry/intake"
 )
@@ -72,12 +73,8 @@ func unmarshalJSON(body []byte, data *metrics.MetricsData, memory *intake.Memory
 	return unmarshalValidJSON(repaired, data, response)
 }
 
-// dataPointsPattern matches the start of a list of points in JSON, even if its key is misspelt as datapoints or Points.
-// It begins with a literal, because a search that ignores case is slower than the decoding.
-var dataPointsPattern = lazy.Regexp(`oints"\s*:\s*\[\s*\{`)
-
-// unmarshalValidJSON skips unknown fields, as OTLP requires. The response names such a field if points were skipped,
-// or if a histogram or the whole export is left empty. If all points were skipped, that is an error.
+// unmarshalValidJSON skips unknown fields, as OTLP requires. The response names such a field if it may hold points,
+// or if a histogram or the whole export is left empty. If it may hold all points, that is an error.
 func unmarshalValidJSON(body []byte, data *metrics.MetricsData, response *Response) error {
 	strictErr := protojson.UnmarshalOptions{RecursionLimit: maxDepth}.Unmarshal(body, data)
 	if strictErr == nil {
@@ -90,13 +87,14 @@ func unmarshalValidJSON(body []byte, data *metrics.MetricsData, response *Respon
 	}
 
 	const pointsPath = "resourceMetrics[].scopeMetrics[].metrics[].TYPE.dataPoints"
-	sent := len(dataPointsPattern().FindAllIndex(body, -1))
-	decoded, isAnyEmpty := countPointLists(data)
+	decoder := jsontext.NewDecoder(bytes.NewBuffer(body), jsontext.AllowDuplicateNames(true))
+	mayHoldPoints := skipsObjectList(decoder, data.ProtoReflect().Descriptor())
+	hasPoints, isAnyEmpty := findPoints(data)
 	switch {
-	case sent > 0 && decoded == 0:
+	case mayHoldPoints && !hasPoints:
 		return fmt.Errorf("its points are not in %s: %w", pointsPath, strictErr)
-	case sent > decoded:
-		response.exportWarning = fmt.Sprintf("skipped the points that are not in %s: %v", pointsPath, strictErr)
+	case mayHoldPoints:
+		response.exportWarning = fmt.Sprintf("skipped any points that are not in %s: %v", pointsPath, strictErr)
 		response.outcomes.Add(outcome.Rejection("unknown_field", response.exportWarning), outcome.Point{})
 	case isAnyEmpty:
 		response.exportWarning = fmt.Sprintf("the export or a histogram is empty, and a field was skipped: %v", strictErr)
@@ -104,9 +102,40 @@ func unmarshalValidJSON(body []byte, data *metrics.MetricsData, response *Respon
 	return nil
 }
 
-// countPointLists returns the number of metrics that have points. It also reports whether a histogram has no points,
-// or the export no metrics.
-func countPointLists(data *metrics.MetricsData) (lists int, isAnyEmpty bool) {
+// skipsObjectList reports whether the next value has a list of objects, which is the form of points, under an unknown
+// field of a message that encloses points. m describes the value, and is nil under an unknown field. The JSON is valid.
+func skipsObjectList(d *jsontext.Decoder, m protoreflect.MessageDescriptor) bool {
+	if first, _ := d.ReadToken(); first.Kind() != '{' && first.Kind() != '[' {
+		return false
+	}
+
+	container, _ := d.StackIndex(d.StackDepth())
+	for next := d.PeekKind(); next != '}' && next != ']' && next != 0; next = d.PeekKind() {
+		child := m
+		if container == '{' {
+			name, _ := d.ReadToken()
+			if m != nil {
+				switch f := cmp.Or(m.Fields().ByJSONName(name.String()), m.Fields().ByTextName(name.String())); {
+				case f == nil:
+					child = nil
+				case f.Message() != nil && f.Message().ParentFile() == m.ParentFile() && f.Name() != "data_points":
+					child = f.Message()
+				default: // a point, a resource, a scope or a scalar
+					_ = d.SkipValue()
+					continue
+				}
+			}
+		}
+		if m == nil && next == '{' || skipsObjectList(d, child) {
+			return true
+		}
+	}
+	_, _ = d.ReadToken()
+	return false
+}
+
+// findPoints reports whether the export has points, and whether a histogram has none or the export no metrics.
+func findPoints(data *metrics.MetricsData) (hasPoints, isAnyEmpty bool) {
 	hasMetrics := false
 	for _, r := range data.GetResourceMetrics() {
 		for _, s := range r.GetScopeMetrics() {
@@ -114,12 +143,12 @@ func countPointLists(data *metrics.MetricsData) (lists int, isAnyEmpty bool) {
 				hasMetrics = true
 				points := len(m.GetHistogram().GetDataPoints()) + len(m.GetExponentialHistogram().GetDataPoints()) +
 					len(m.GetGauge().GetDataPoints()) + len(m.GetSum().GetDataPoints()) + len(m.GetSummary().GetDataPoints())
-				lists += min(1, points)
+				hasPoints = hasPoints || points > 0
 				isAnyEmpty = isAnyEmpty || points == 0 && (m.GetHistogram() != nil || m.GetExponentialHistogram() != nil)
 			}
 		}
 	}
-	return lists, isAnyEmpty || !hasMetrics
+	return hasPoints, isAnyEmpty || !hasMetrics
 }
 
 // contentOfField returns the content of a length-delimited field that protowire.ConsumeField has validated.

@@ -156,7 +156,9 @@ func TestDecode_ReportsSkippedPointsBesideOthers(t *testing.T) {
 	}
 	f(`{"name":"b","histogram":{"datapoints":[{}]}}`, "datapoints", true)
 	f(`{"name":"b","gauge":{"DataPoints": [ {}]}}`, "DataPoints", true)
-	f(`{"name":"b","histogram":{"samples":[{}]}}`, "samples", false)
+	f(`{"name":"b","histogram":{"samples":[{}]}}`, "samples", true)
+	f(`{"name":"b","Gauge":{"values":[1,[{}]]}}`, "Gauge", true)
+	f(`{"name":"b","later":{"a":[1],"b":{}},"metadata":[{"points":[{}]}],"gauge":{"dataPoints":[{"points":[{}]}]}}`, "", false)
 	f(`{"name":"b","later":1,"description":"\"dataPoints\":[{","sum":{"data_points":[{}]}}`, "", false)
 
 	const alone = `{"resourceMetrics":[{"scopeMetrics":[{"metrics":[{"name":"m","histogram":{"datapoints":[{}]}}]}]}]}`
