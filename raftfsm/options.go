@@ -114,6 +114,9 @@ type Options struct {
 	// Dial replaces the TCP dialer for Raft connections. Nil selects net.Dialer.
 	Dial func(ctx context.Context, addr string) (net.Conn, error)
 
+	// TokensRequireTLS permits Raft connections in plain text only while the cluster has no tokens.
+	TokensRequireTLS bool
+
 	// TimeoutScale multiplies Raft's default timeouts. The value 0 selects DefaultTimeoutScale.
 	// Members with a long round-trip time between them need a larger value; see RoundTrip.
 	TimeoutScale float64

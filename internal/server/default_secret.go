@@ -12,7 +12,6 @@ import (
 	"connectrpc.com/connect"
 
 	"github.com/distributed-median-tracker/dmt/internal/api"
-	"github.com/distributed-median-tracker/dmt/internal/base/throttle"
 	"github.com/distributed-median-tracker/dmt/internal/server/auth"
 	"github.com/distributed-median-tracker/dmt/raftfsm"
 )
@@ -53,16 +52,6 @@ func (d *defaultSecretDialer) checkMembers(ctx context.Context, members []raftfs
 		}
 	}
 	return nil
-}
-
-// closePlainRaftConnections ends the Raft connections that were admitted without the default secret, within a second
-// of the first token. It runs until the server shuts down.
-func (s *Server) closePlainRaftConnections() {
-	for range throttle.Ticks(s.shutdownCtx, time.Second) {
-		if s.auth.HasTokens() {
-			s.raftNode.DisconnectPlainText()
-		}
-	}
 }
 
 // lacksSecret reports whether a failed handshake proves that the peer has no secret, or another one.

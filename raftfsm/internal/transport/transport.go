@@ -17,6 +17,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -101,6 +102,7 @@ type Layer struct {
 	queueDelay    time.Duration
 	acceptedConns chan net.Conn
 	done          chan struct{}
+	requiresTLS   atomic.Bool
 
 	mu             sync.Mutex // guards the fields below
 	conns          map[*raftConn]struct{}
@@ -140,17 +142,22 @@ type raftConn struct {
 
 func (c *raftConn) Read(p []byte) (int, error) { return c.r.Read(p) }
 
+func (c *raftConn) isPlainText() bool {
+	_, isTLS := c.Conn.(*tls.Conn)
+	return !isTLS
+}
+
 func (c *raftConn) Close() error {
 	c.closeOnce.Do(func() { c.layer.untrackConn(c) })
 	return c.Conn.Close()
 }
 
-// trackConn registers a connection, or closes it if the layer is closed.
+// trackConn registers a connection, or closes it if the layer is closed or it lacks the required TLS.
 func (l *Layer) trackConn(conn net.Conn, r *bufio.Reader, peer raft.ServerID) (*raftConn, error) {
 	c := &raftConn{Conn: conn, r: r, layer: l, peer: peer}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed {
+	if l.closed || l.requiresTLS.Load() && c.isPlainText() {
 		return nil, errors.Join(net.ErrClosed, conn.Close())
 	}
 	l.conns[c] = struct{}{}
@@ -168,12 +175,11 @@ func (l *Layer) Disconnect(peer raft.ServerID) {
 	l.disconnectIf(func(c *raftConn) bool { return c.peer == peer })
 }
 
-// DisconnectPlainText closes all connections that do not use TLS.
-func (l *Layer) DisconnectPlainText() {
-	l.disconnectIf(func(c *raftConn) bool {
-		_, isTLS := c.Conn.(*tls.Conn)
-		return !isTLS
-	})
+// RequireTLS sets whether connections must use TLS. When that begins, it closes the others, in both directions.
+func (l *Layer) RequireTLS(isRequired bool) {
+	if wasRequired := l.requiresTLS.Swap(isRequired); isRequired && !wasRequired {
+		l.disconnectIf((*raftConn).isPlainText)
+	}
 }
 
 func (l *Layer) disconnectIf(matches func(*raftConn) bool) {

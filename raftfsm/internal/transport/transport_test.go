@@ -299,3 +299,26 @@ func (l *Layer) dialOnly(addr string) (net.Conn, error) {
 	}
 	return l.trackConn(conn, bufio.NewReader(conn), "")
 }
+
+// A connection that was admitted just before the first token may be registered just after it.
+func TestLayer_RequireTLSEndsEarlierAndLaterPlainConnections(t *testing.T) {
+	l := NewLayer("127.0.0.1:1", fakeMember{}, nil, testQueueDelay)
+	defer l.Close()
+	open := func() net.Conn {
+		ours, theirs := net.Pipe()
+		_, _ = l.trackConn(ours, nil, "peer") // the peer's end shows the outcome
+		return theirs
+	}
+	isOpen := func(c net.Conn) bool { return c.SetDeadline(time.Time{}) == nil }
+
+	earlier := open()
+	l.RequireTLS(true)
+	if later := open(); isOpen(earlier) || isOpen(later) {
+		t.Errorf("with TLS required, the earlier connection is open: %v, and the later: %v", isOpen(earlier), isOpen(later))
+	}
+
+	l.RequireTLS(false)
+	if !isOpen(open()) {
+		t.Error("plain text is refused although TLS is no longer required")
+	}
+}

@@ -50,7 +50,7 @@ func (l *Layer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	c, err := l.trackConn(conn, rw.Reader, from)
 	if err != nil {
-		return // the layer is shutting down, and trackConn has closed the connection
+		return // trackConn has closed the connection
 	}
 	if err := writeUpgradeResponse(c, rw.Writer, ours); err != nil {
 		_ = c.Close() // the peer will dial again, so the error is not reported
