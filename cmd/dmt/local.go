@@ -85,7 +85,8 @@ writes to a. The gateway listens on --addr and the members on the following port
 	return cmd
 }
 
-func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
+// check validates the numbers among the flags.
+func (a *localArgs) check() error {
 	if a.memberCount < 1 || a.memberCount > maxLocal {
 		return cli.BadFlagf("members", "%d is not in 1..%d", a.memberCount, maxLocal)
 	}
@@ -94,6 +95,13 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	}
 	if a.precision < 5 || a.precision > 8 {
 		return cli.BadFlagf("precision", "%d is not one of 5, 6, 7, 8", a.precision)
+	}
+	return nil
+}
+
+func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
+	if err := a.check(); err != nil {
+		return err
 	}
 	tiers, err := member.ReadRetention(a.retention)
 	if err != nil {
@@ -112,8 +120,11 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 		return err
 	}
 
+	// The default level of the log hides warnings.
+	retention := member.Retention{Flag: a.retention, IsSet: a.retentionFlagSet, Tiers: tiers}
+	retention.Warn = func(advice string) { cli.Notef(s.Err, "warning: %s; %s", member.RetentionWarning, advice) }
 	if fileops.PinsOpenFiles {
-		cli.Notef(s.Err, "warning: %v", fileops.ErrPinned) // the default level of the log hides warnings
+		cli.Notef(s.Err, "warning: %v", fileops.ErrPinned)
 	}
 
 	// All servers share the memory of this process.
@@ -121,8 +132,8 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 	member.LimitMemory(&shared)
 	shared.QueryBudget = server.NewQueryBudget(ctx, shared)
 
-	start := func(dir string, logger *slog.Logger, listeners []net.Listener) ([]*server.Server, error) {
-		return member.Start(ctx, listeners, func(i int) server.Options {
+	start := func(dir string, logger *slog.Logger, listeners []net.Listener) (member.Cluster, error) {
+		servers, err := member.Start(ctx, listeners, func(i int) server.Options {
 			o := shared
 			o.Logger = logger.With("member", member.Name(i))
 			o.Limits = limits
@@ -134,49 +145,52 @@ func runLocal(ctx context.Context, s cli.Streams, a *localArgs) error {
 			}
 			return o
 		})
+		return member.Cluster{Servers: servers, Dir: dir, Retention: retention}, err
 	}
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	checkRetention := func(dir string, srv *server.Server) func() {
-		return member.CheckRetention(ctx, srv, dir, member.Retention{Flag: a.retention, IsSet: a.retentionFlagSet, Tiers: tiers}, stop,
-			func(advice string) { cli.Notef(s.Err, "warning: %s; %s", member.RetentionWarning, advice) }) // the log hides warnings
-	}
-	if a.clusterCount == 0 {
-		servers, err := start(a.dir, logger, listeners)
-		if err != nil {
-			return err
-		}
-		defer checkRetention(a.dir, servers[0])()
-		return member.Serve(ctx, s, logger, servers...)
+	if a.clusterCount > 0 {
+		return a.serveBehindGateway(ctx, s, shared, listeners, start)
 	}
 
-	var clusters [][]*server.Server
+	cluster, err := start(a.dir, logger, listeners)
+	if err != nil {
+		return err
+	}
+	return member.Serve(ctx, s, logger, cluster)
+}
+
+// serveBehindGateway runs a gateway on the first listener, and the clusters on the others.
+func (a *localArgs) serveBehindGateway(ctx context.Context, s cli.Streams, shared server.Options, listeners []net.Listener,
+	start func(dir string, logger *slog.Logger, listeners []net.Listener) (member.Cluster, error),
+) error {
+	var clusters []member.Cluster
 	abort := func(err error) error {
-		err = errors.Join(err, member.Shutdown(slices.Concat(clusters...)))
+		for _, c := range clusters {
+			err = errors.Join(err, member.Shutdown(c.Servers))
+		}
 		for _, l := range listeners {
 			_ = l.Close() // the servers have already closed theirs
 		}
 		return err
 	}
+
 	o := server.GatewayOptions{Options: shared, Version: cli.Version(), WriteTo: member.ClusterName(0)}
 	o.QueryBudget = shared.QueryBudget.SplitOff()
-	o.Listener, o.Logger = listeners[0], logger.With("member", "gateway")
+	o.Listener, o.Logger = listeners[0], shared.Logger.With("member", "gateway")
 	for own := range slices.Chunk(listeners[1:], a.memberCount) {
 		name := member.ClusterName(len(clusters))
-		servers, err := start(filepath.Join(a.dir, name), logger.With("cluster", name), own)
+		c, err := start(filepath.Join(a.dir, name), shared.Logger.With("cluster", name), own)
 		if err != nil {
 			return abort(fmt.Errorf("cluster %s: %w", name, err))
 		}
-		defer checkRetention(filepath.Join(a.dir, name), servers[0])()
-
-		clusters = append(clusters, servers)
-		o.Clusters = append(o.Clusters, server.GatewayCluster{Name: name, Addresses: lists.Map(servers, (*server.Server).Addr)})
+		clusters = append(clusters, c)
+		o.Clusters = append(o.Clusters, server.GatewayCluster{Name: name, Addresses: lists.Map(c.Servers, (*server.Server).Addr)})
 	}
+
 	gateway, err := server.StartGateway(ctx, o)
 	if err != nil {
 		return abort(err)
 	}
-	return member.ServeGateway(ctx, s, logger, gateway, clusters...)
+	return member.ServeGateway(ctx, s, shared.Logger, gateway, clusters...)
 }
 
 // savedAddresses is the content of local.json: the members' listen addresses.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -103,21 +102,32 @@ func ReadRetention(text string) (window.Tiers, error) {
 	return window.ParseTiers(text)
 }
 
+// Cluster holds the members of one cluster that run in this process, and the flags that they were started with.
+type Cluster struct {
+	Servers   []*server.Server
+	Dir       string
+	Retention Retention
+}
+
 // Serve runs the servers until ctx ends or one of them fails, and then shuts them all down, the
-// leader last. If a cli.UsageError has ended ctx, it returns that error.
-// It prints "ready" once they accept writes. A server that is removed from the cluster
+// leader last.
+// It prints "ready" once they accept writes, unless c.Retention is rejected. A server that is removed from the cluster
 // stops without affecting the others.
 //
 // Serve reports readiness to systemd immediately. Otherwise a member that waits for its peers would
 // hit systemd's start timeout.
-func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, servers ...*server.Server) error {
-	return ServeGateway(ctx, s, log, nil, servers)
+func Serve(ctx context.Context, s cli.Streams, log *slog.Logger, c Cluster) error {
+	return ServeGateway(ctx, s, log, nil, c)
 }
 
 // ServeGateway is like Serve for a gateway, which may be nil, and any number of local clusters. It prints the
 // gateway's address after "ready", and then NAME=ADDRESSES for each cluster. The gateway stops first.
-func ServeGateway(ctx context.Context, s cli.Streams, log *slog.Logger, gateway *server.Gateway, clusters ...[]*server.Server) error {
-	servers := slices.Concat(clusters...)
+func ServeGateway(ctx context.Context, s cli.Streams, log *slog.Logger, gateway *server.Gateway, clusters ...Cluster) error {
+	var servers []*server.Server
+	for _, c := range clusters {
+		servers = append(servers, c.Servers...)
+	}
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	var watches sync.WaitGroup
 	defer watches.Wait()
@@ -160,8 +170,6 @@ func ServeGateway(ctx context.Context, s cli.Streams, log *slog.Logger, gateway 
 	var failure cli.Failure
 	if cause := context.Cause(ctx); errors.As(cause, &failure) {
 		err = failure
-	} else if errors.As(cause, new(cli.UsageError)) {
-		err = cause
 	} else if ctx.Err() != nil {
 		err = nil // a requested stop is not an error, even during startup
 		log.Info("stopping")
@@ -178,13 +186,13 @@ func ServeGateway(ctx context.Context, s cli.Streams, log *slog.Logger, gateway 
 
 // announceReady waits until all servers accept writes and are voters, and then prints "ready" and
 // their addresses.
-func announceReady(ctx context.Context, s cli.Streams, gateway *server.Gateway, clusters [][]*server.Server) error {
+func announceReady(ctx context.Context, s cli.Streams, gateway *server.Gateway, clusters []Cluster) error {
 	lines := []string{"ready"}
 	if gateway != nil {
 		lines = append(lines, gateway.Addr())
 	}
-	for i, servers := range clusters {
-		addrs, err := waitReady(ctx, servers)
+	for i, c := range clusters {
+		addrs, err := c.waitReady(ctx)
 		if err != nil {
 			return err
 		}
@@ -197,14 +205,17 @@ func announceReady(ctx context.Context, s cli.Streams, gateway *server.Gateway, 
 	return err
 }
 
-// waitReady waits for the servers of one cluster, and returns the addresses of those that were not removed.
-func waitReady(ctx context.Context, servers []*server.Server) (string, error) {
+// waitReady waits for the servers and checks the retention. It returns the addresses of those that were not removed.
+func (c Cluster) waitReady(ctx context.Context) (string, error) {
 	var members []*server.Server
 	var addrs []string
-	for _, srv := range servers {
+	for _, srv := range c.Servers {
 		err := srv.WaitReady(ctx)
 		if ctx.Err() == nil && errors.Is(srv.Err(), raftfsm.ErrRemoved) {
 			continue
+		}
+		if err == nil && len(members) == 0 {
+			err = c.Retention.check(ctx, srv, c.Dir)
 		}
 		if err != nil {
 			return "", err
