@@ -29,6 +29,7 @@ type exportArgs struct {
 	stall    cli.StallLimit
 	request  dmtv1.SketchesRequest
 	savePath string
+	withBins bool
 	output   cli.Output // reads times, and formats them for notes
 	period   cli.Period
 }
@@ -40,8 +41,9 @@ func newExportCmd(s cli.Streams) *cobra.Command {
 		Short: "Export a metric's sketches as JSON lines",
 		Long: `Export writes the stored sketches of a metric, or of all metrics that match a selector.
 It writes one JSON line per metric, node and bucket, at the finest resolution still
-retained. Each line has the bins, for other programs, and the encoded sketch, which "dmt
-load" imports into another cluster.
+retained. Each line has the count, the minimum, the maximum and the encoded sketch, which
+"dmt load" imports into another cluster. Other programs need --bins to read the
+distribution, which makes the output many times larger.
 
 An export has only the buckets of single nodes, which are widened and expire sooner than
 those of the fleet. It is refused if only the fleet's buckets hold some of the selected
@@ -57,7 +59,7 @@ pipe, if no line is written for --stall-timeout, or if the snapshot's
 old pages take half of the member's free disk above its reserve.
 
 docs/load.md describes the line format.`,
-		Example: `  dmt export latency_us --last 1h
+		Example: `  dmt export latency_us --last 1h --bins
   dmt export latency_us --save latency.jsonl
   dmt export latency_us --node 'web-*' --from 2026-11-23T10:00Z | gzip > web.jsonl.gz`,
 		Args: cli.ExactArgs("METRIC"),
@@ -73,6 +75,7 @@ docs/load.md describes the line format.`,
 	querycmd.AlignFlag(cmd, &r.Align, "outward", "strict")
 	querycmd.FreshFlags(cmd, &r.Read, &r.MaxStaleness)
 	cmd.Flags().StringVar(&a.savePath, "save", "", "write to this `file` instead of stdout; it replaces only an earlier export")
+	cmd.Flags().BoolVar(&a.withBins, "bins", false, "list every bin of each sketch as text too")
 	a.Connection.Flags(cmd)
 	a.RemoveDefaultTimeout(cmd)
 	a.stall.Flags(cmd)
@@ -114,10 +117,10 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 
 		var err error
 		if a.savePath == "" || a.savePath == fileops.Stream {
-			err = exportTo(op, s.Out, q.Metric, parts)
+			err = a.writeLines(op, s.Out, parts)
 		} else {
 			file := fileops.Output{Path: a.savePath, Kind: "an export", IsKind: datafile.IsExport}
-			err = cli.WriteFile(file, func(f *os.File) error { return exportTo(op, f, q.Metric, parts) })
+			err = cli.WriteFile(file, func(f *os.File) error { return a.writeLines(op, f, parts) })
 		}
 		if err == nil || errors.Is(err, client.ErrNoData) {
 			a.output.NotePeriod(s.Err, a.period, window.Span{})
@@ -143,8 +146,8 @@ func exportQuery(ctx context.Context, s cli.Streams, op *cli.Operation, a *expor
 // so the reader can process one chunk while the next is encoded.
 const exportBufferBytes = 64 << 10
 
-// exportTo writes the parts of an export as JSON lines.
-func exportTo(op *cli.Operation, to io.Writer, metric window.Metric, parts iter.Seq2[[]clienthook.StoredSketch, error]) error {
+// writeLines writes the parts of an export as JSON lines.
+func (a *exportArgs) writeLines(op *cli.Operation, to io.Writer, parts iter.Seq2[[]clienthook.StoredSketch, error]) error {
 	var lines []byte
 	n := uint64(0)
 	for part, err := range parts {
@@ -160,7 +163,7 @@ func exportTo(op *cli.Operation, to io.Writer, metric window.Metric, parts iter.
 			lines, err = datafile.AppendExported(lines, &datafile.Row{
 				Unix: p.Start.Unix(), Node: p.Node,
 				Exported: &datafile.Exported{Metric: string(p.Metric), Width: window.Width(p.Width / time.Second), Sketch: p.Sketch},
-			})
+			}, a.withBins)
 			if err != nil {
 				return err
 			}
@@ -173,7 +176,7 @@ func exportTo(op *cli.Operation, to io.Writer, metric window.Metric, parts iter.
 			lines = lines[:0]
 		}
 		n += uint64(len(part))
-		op.Report(string(metric), cli.WithThousands(n)+" sketches")
+		op.Report(a.request.Metric, cli.WithThousands(n)+" sketches")
 	}
 	return nil
 }

@@ -7,16 +7,21 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/datafile"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
+	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
 
@@ -55,14 +60,15 @@ func TestExport_RoundTrips(t *testing.T) {
 	dmt(0, "load", file("large.csv", "time,node,value\n1795428000,large,9223372036854775807\n1795428001,large,-0.1\n"), "--metric", "m", "--addr", old)
 
 	saved := filepath.Join(dir, "m.jsonl")
-	want, _ := dmt(0, "export", "m{*}", "--addr", old)
+	want, _ := dmt(0, "export", "m{*}", "--bins", "--addr", old)
 	dmt(0, "export", "m{*}", "--save", saved, "--addr", old)
-	if b, err := os.ReadFile(saved); err != nil || string(b) != want || !strings.Contains(want, `"upper":"9223372036854775807","count":"1"}],"sketch":"`) {
+	withoutBins := regexp.MustCompile(`,"bins":\[.*\]`).ReplaceAllString(want, "")
+	if b, err := os.ReadFile(saved); err != nil || string(b) != withoutBins || !strings.Contains(want, `"upper":"9223372036854775807","count":"1"}],"sketch":"`) {
 		t.Fatalf("the file has %d bytes, %v; stdout %d: %.600s", len(b), err, len(want), want)
 	}
 	lines := strings.SplitAfter(want, "\n")
 	most := new(largestWrite)
-	if run(t.Context(), []string{"export", "m{*}", "--addr", old}, cli.Streams{Out: most, Err: io.Discard}) != 0 || *most > 2*exportBufferBytes || len(want) < 4*exportBufferBytes {
+	if run(t.Context(), []string{"export", "m{*}", "--bins", "--addr", old}, cli.Streams{Out: most, Err: io.Discard}) != 0 || *most > 2*exportBufferBytes || len(want) < 4*exportBufferBytes {
 		t.Errorf("the largest write has %d of %d bytes", *most, len(want))
 	}
 	for _, line := range lines[:len(lines)-1] {
@@ -75,7 +81,7 @@ func TestExport_RoundTrips(t *testing.T) {
 	if out, _ := dmt(0, "load", saved, "--addr", empty, "-o", "csv"); !strings.Contains(out, fmt.Sprintf("\nvalues,0\nloaded_before,%d\n", 2*rowCount+2)) {
 		t.Errorf("loaded again: %s", out)
 	}
-	if got, _ := dmt(0, "export", "m{*}", "--addr", empty); got != want {
+	if got, _ := dmt(0, "export", "m{*}", "--bins", "--addr", empty); got != want {
 		t.Errorf("the other cluster exports %d bytes, %.300s\nwant %d, %.300s", len(got), got, len(want), want)
 	}
 	query := []string{"query", "m{*}", "--by", "node", "-q", "0,0.5,0.99", "-o", "csv", "--addr"}
@@ -111,15 +117,36 @@ func TestExport_TruncatedOutputCannotBeLoaded(t *testing.T) {
 	var out bytes.Buffer
 	stall := cli.StallLimit{Timeout: cli.DefaultStallTimeout}
 	err := stall.Run(t.Context(), cli.Streams{Err: io.Discard}, func(_ context.Context, op *cli.Operation) error {
-		return exportTo(op, &out, "m", parts)
+		return new(exportArgs).writeLines(op, &out, parts)
 	})
 	if !errors.Is(err, client.ErrUnavailable) {
-		t.Errorf("exportTo = %v, want the error of the stream", err)
+		t.Errorf("writeLines = %v, want the error of the stream", err)
 	}
 
 	var notes bytes.Buffer
 	code := run(t.Context(), []string{"load", "-", "--check"}, cli.Streams{In: &out, Out: io.Discard, Err: &notes})
 	if code != cli.ExitFailure || !strings.Contains(notes.String(), "line 2: the export failed here") {
 		t.Errorf("dmt load exits with %d, want 1 for the last line: %s", code, &notes)
+	}
+}
+
+// BenchmarkExport writes the sketches of ten seconds and of an hour, with one value a second.
+func BenchmarkExport(b *testing.B) {
+	for _, count := range []int{10, 3600} {
+		values, r := new(sketch.Sketch), rand.New(rand.NewPCG(1, 1))
+		for range count {
+			values.Add(20 * math.Exp(r.NormFloat64()))
+		}
+		row := datafile.Row{Unix: 1795428000, Node: "web-1", Exported: &datafile.Exported{Metric: "m", Width: window.Width(count), Sketch: values}}
+
+		for _, withBins := range []bool{false, true} {
+			b.Run(fmt.Sprintf("values=%d/bins=%v", count, withBins), func(b *testing.B) {
+				var line []byte
+				for b.Loop() {
+					line, _ = datafile.AppendExported(line[:0], &row, withBins)
+				}
+				b.ReportMetric(float64(len(line)), "B/line")
+			})
+		}
 	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"crypto/sha256"
+	"fmt"
 	"io/fs"
 	"maps"
 	"net"
@@ -94,7 +95,8 @@ func TestReleased_ExportLoadsWhole(t *testing.T) {
 			if code, _, stderr := runAt(t, addr, cli.Streams{}, "load", file); code != cli.ExitOK {
 				t.Errorf("load of %s of %s exits with %d: %s", name, release, code, stderr)
 			}
-			if _, got, stderr := runAt(t, addr, cli.Streams{}, "export", name+"{*}"); got != string(want) || got == "" {
+			bins := fmt.Sprint("--bins=", strings.Contains(string(want), `"bins":`))
+			if _, got, stderr := runAt(t, addr, cli.Streams{}, "export", name+"{*}", bins); got != string(want) || got == "" {
 				t.Errorf("export of %s of %s = %.300s%s, want %.300s", name, release, got, stderr, want)
 			}
 		}

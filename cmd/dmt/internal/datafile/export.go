@@ -37,8 +37,8 @@ type Exported struct {
 //   - "bounds":true means that "min" and "max" are not exact.
 //   - "encoding":2 marks a layered sketch, whose bins may overlap.
 //
-// The field "retry" holds Exported.RetryID, if that is set.
-func AppendExported(b []byte, r *Row) ([]byte, error) {
+// The field "bins" is written only if withBins is true, and "retry" only if Exported.RetryID is set.
+func AppendExported(b []byte, r *Row, withBins bool) ([]byte, error) {
 	s := r.Exported.Sketch
 	encoded, err := s.MarshalBinary()
 	if err != nil {
@@ -60,14 +60,17 @@ func AppendExported(b []byte, r *Row) ([]byte, error) {
 	if id := r.Exported.RetryID; id != "" {
 		b = appendJSONString(append(b, `,"retry":`...), id)
 	}
-	b = append(b, `,"bins":`...)
-	separator := byte('[')
-	for bin := range s.Bins() {
-		b = appendBounds(append(b, separator), `{"lower":`, bin.Lower, `,"upper":`, bin.Upper, bin.OpenBelow, bin.OpenAbove)
-		b = append(appendCount(append(b, ','), bin.Count), '}')
-		separator = ','
+	if withBins {
+		b = append(b, `,"bins":`...)
+		separator := byte('[')
+		for bin := range s.Bins() {
+			b = appendBounds(append(b, separator), `{"lower":`, bin.Lower, `,"upper":`, bin.Upper, bin.OpenBelow, bin.OpenAbove)
+			b = append(appendCount(append(b, ','), bin.Count), '}')
+			separator = ','
+		}
+		b = append(b, ']')
 	}
-	b = base64.StdEncoding.AppendEncode(append(b, `],"sketch":"`...), encoded)
+	b = base64.StdEncoding.AppendEncode(append(b, `,"sketch":"`...), encoded)
 	return append(b, "\"}\n"...), nil
 }
 

@@ -194,7 +194,7 @@ func (w *refusedWriter) add(metric, node string, r *row) error {
 func (w *refusedWriter) flush() error {
 	for _, r := range w.pending {
 		r.Exported.RetryID = w.retryID
-		line, err := datafile.AppendExported(w.out.AvailableBuffer(), &r)
+		line, err := datafile.AppendExported(w.out.AvailableBuffer(), &r, true)
 		if err != nil {
 			return err
 		}
