@@ -257,16 +257,16 @@ func (c *denseBins) addDecodedBins(p *decodedSignBins, d uint8) {
 		counts[x+offset]++
 	}
 	c.addEliasFanoBitmap(p, d)
-	c.addConsecutiveBinCounts(p, d)
+	addConsecutiveBinCounts(c, p, p.lowestEncodedIndex, p.consecutiveBinCounts, d)
+	addConsecutiveBinCounts(c, p, p.firstSmallCountIndex, p.smallCounts, d)
 }
 
-// addConsecutiveBinCounts adds p.consecutiveBinCounts to the counters. It coarsens the bins by d
+// addConsecutiveBinCounts adds the counts of the bins of p from an encoded index on. It coarsens the bins by d
 // scale steps.
-func (c *denseBins) addConsecutiveBinCounts(p *decodedSignBins, d uint8) {
-	index, rest := p.lowestEncodedIndex, p.consecutiveBinCounts
+func addConsecutiveBinCounts[T uint8 | uint64](c *denseBins, p *decodedSignBins, index uint32, rest []T, d uint8) {
 	for ; len(rest) > 0 && (d > 0 || index < p.indexMap.firstWideBinEncodedIndex); index++ {
 		if rest[0] > 0 {
-			c.counts[p.indexMap.decodeBinIndex(index)>>d-c.firstIndex] += rest[0]
+			c.counts[p.indexMap.decodeBinIndex(index)>>d-c.firstIndex] += uint64(rest[0])
 		}
 		rest = rest[1:]
 	}
@@ -275,13 +275,13 @@ func (c *denseBins) addConsecutiveBinCounts(p *decodedSignBins, d uint8) {
 	}
 	counts := c.counts[uint32(p.indexMap.firstWideBinIndex-c.firstIndex)-p.indexMap.firstWideBinEncodedIndex+index:][:len(rest)]
 	for ; len(rest) >= 4 && len(counts) >= 4; rest, counts = rest[4:], counts[4:] { // the compiler does not unroll loops
-		counts[0] += rest[0]
-		counts[1] += rest[1]
-		counts[2] += rest[2]
-		counts[3] += rest[3]
+		counts[0] += uint64(rest[0])
+		counts[1] += uint64(rest[1])
+		counts[2] += uint64(rest[2])
+		counts[3] += uint64(rest[3])
 	}
 	for k, n := range rest {
-		counts[k] += n
+		counts[k] += uint64(n)
 	}
 }
 

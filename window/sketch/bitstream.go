@@ -93,15 +93,6 @@ func (r *bitReader) fillBuffer() {
 	}
 }
 
-// refillLocalBuffer refills a bit buffer that a hot loop keeps in local variables: acc holds the
-// bits, and n is their number. It returns both, with at least 56 bits. At least eight bytes of
-// input must remain.
-func (r *bitReader) refillLocalBuffer(acc uint64, n uint) (uint64, uint) {
-	acc |= binary.LittleEndian.Uint64(r.input[r.pos:]) << (n & 63)
-	r.pos += int(63-n) >> 3
-	return acc, n | 56
-}
-
 // trailingOnes returns the number of consecutive one bits at the low end of acc, capped at 31.
 func trailingOnes(acc uint64) uint {
 	const enough = 1<<64 - 1<<31 // makes the operand non-zero, so that the compiler omits its zero check
@@ -193,12 +184,14 @@ func (s *randomAccessBits) setInput(b []byte) {
 
 func (s *randomAccessBits) sizeBits() uint { return 8 * uint(len(s.input)) }
 
-// peek returns at least 57 bits, starting at bit position at.
+const peekBits = 57
+
+// peek returns at least peekBits bits, starting at bit position at.
 func (s *randomAccessBits) peek(at uint) uint64 {
 	if at >= s.lastWordBitOffset {
 		return s.lastWord >> (at - s.lastWordBitOffset)
 	}
-	return binary.LittleEndian.Uint64(s.input[at/8:]) >> (at % 8)
+	return binary.LittleEndian.Uint64(s.input[at/8:at/8+8]) >> (at % 8)
 }
 
 // peek64 returns 64 bits, starting at bit position at.

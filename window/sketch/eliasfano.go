@@ -180,11 +180,7 @@ func appendLowBits(b []byte, bins []bin, firstIndex uint32, l uint) []byte {
 // appendBitmap appends the bitmap section of an Elias-Fano payload. For each value, the bitmap
 // encodes the high bits of its bin index minus firstIndex.
 func appendBitmap(b []byte, bins []bin, firstIndex uint32, l uint, size int, tmp *scratchBuffers) []byte {
-	n := size/8 + 2 // allocate a spare word, because setBitmapRuns may write one word past the end
-	if cap(tmp.wordBuffer) < n {
-		tmp.wordBuffer = make([]uint64, n)
-	}
-	words := tmp.wordBuffer[:n]
+	words := resize(&tmp.wordBuffer, size/8 + 2) // setBitmapRuns may write one word past the end
 	clear(words)
 	setBitmapRuns(words, bins, firstIndex, l)
 	b = slices.Grow(b, size+8)
@@ -226,7 +222,7 @@ func setBitmapRuns(words []uint64, bins []bin, low uint32, l uint) {
 // If forMerge is set, it saves time by not grouping the values into bins.
 func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, forMerge bool) (rest []byte, ok bool) {
 	count, low, high := int(p.valueCount-2), p.lowestEncodedIndex, p.lowestEncodedIndex+p.encodedIndexSpan
-	bins := tmp.resizeBins(min(count, MaxBins))
+	bins := resize(&tmp.bins, min(count, MaxBins))
 	t := tailValueCount(count)
 	n := count - 2*t
 	var highs outermostValues
@@ -256,11 +252,11 @@ func (p *decodedSignBins) readEliasFano(tmp *scratchBuffers, b []byte, forMerge 
 		p.eliasFanoBitmap, p.bitmapFirstEncodedIndex, p.bitmapBinCount = set, low, high-low+1
 		ok = isValidBitmap(set, n, high-low)
 	default:
-		values := resizeValues(&tmp.encodedIndexes, n)
-		if ok = readBitmap(values, set); ok && forMerge {
-			p.encodedIndexPerValue, ok = values, addLowBits(values, b, l, low, high)
+		values := resize(&tmp.encodedIndexes, n)
+		if ok = readValues(values, b[:lower+bitmap], lower, l, low) && values[n-1] <= high; ok && forMerge {
+			p.encodedIndexPerValue = values
 		} else if ok {
-			used, ok = readLowBits(bins, used, values, b, l, low, high)
+			used, ok = groupValues(bins, used, values)
 		}
 	}
 	if !ok {
@@ -396,60 +392,53 @@ func loadPartialWord(b []byte) (word uint64) {
 	return word
 }
 
-// readBitmap decodes the high bits of each value from an Elias-Fano bitmap: values[k] is the
-// position of the k-th one bit, minus k. It returns false unless exactly len(values) bits are set.
-func readBitmap(values []uint32, bitmap []byte) bool {
-	for zerosBefore := uint32(0); len(bitmap) > 0; {
-		var word uint64
-		word, bitmap = loadWord(bitmap)
+// readValues decodes one encoded index per value, from the l low bits of each in b[:bitmapOffset] and the bitmap after
+// them. It returns false unless exactly len(values) bits are set, and the values are sorted.
+func readValues(values []uint32, b []byte, bitmapOffset int, l uint, firstIndex uint32) bool {
+	var in randomAccessBits
+	in.setInput(b)
+
+	// The high bits of a value are the number of 0s before its 1 in the bitmap.
+	rest, zerosBefore := values, uint32(0)
+	for at := 8 * uint(bitmapOffset); at < in.sizeBits(); at += 56 {
+		word := in.peek(at) & (1<<56 - 1)
 		n := bits.OnesCount64(word)
-		if n > len(values) {
+		if n > len(rest) {
 			return false
 		}
-		// Each value equals the number of 0s before its 1 in the bitmap.
-		for j := range values[:n] {
-			values[j] = zerosBefore + uint32(bits.TrailingZeros64(word)) - uint32(j)
+		for k := 0; word != 0; k++ {
+			rest[k] = zerosBefore + uint32(bits.TrailingZeros64(word))
 			word &= word - 1
+			zerosBefore--
 		}
-		values = values[n:]
-		zerosBefore += 64 - uint32(n)
+		rest = rest[n:]
+		zerosBefore += 56
 	}
-	return len(values) == 0
+
+	previous, unsorted := firstIndex, uint32(0)
+	factor, perWord := uint32(1)<<(l&31), int(peekBits/uint32(l))
+	for at := uint(0); len(values) > 0; at += uint(perWord) * l {
+		word, run := in.peek(at), values[:min(perWord, len(values))]
+		for k, v := range run {
+			v = firstIndex + v*factor + uint32(word)&(factor-1)
+			word >>= l & 63
+			unsorted |= v - previous // indexes are far below 2^31, so a decrease sets bit 31
+			previous = v
+			run[k] = v
+		}
+		values = values[len(run):]
+	}
+	return len(rest) == 0 && unsorted>>31 == 0
 }
 
-// addLowBits finishes Elias-Fano decoding in place. It extends each element of values by l low bits
-// from b, and adds firstIndex. It returns false if the results are unsorted or exceed lastIndex.
-func addLowBits(values []uint32, b []byte, l uint, firstIndex, lastIndex uint32) bool {
-	mask := uint64(1)<<(l&31) - 1
-	previous, bit, unsorted := firstIndex, uint(0), uint32(0)
-	for k, v := range values {
-		v = firstIndex + v<<(l&31) + uint32(loadBits(b, bit)&mask)
-		bit += l
-		unsorted |= v - previous
-		previous = v
-		values[k] = v
-	}
-	return unsorted>>31 == 0 && previous <= lastIndex
-}
-
-// readLowBits finishes Elias-Fano decoding, and appends the resulting bins to bins[:used]. It
-// extends each element of values by l low bits from b, and adds firstIndex. It returns false if the
-// results are unsorted, exceed lastIndex or do not fit in bins.
-//
-// If used > 0, bins[used-1] must have the index firstIndex.
-func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, firstIndex, lastIndex uint32) (int, bool) {
-	mask := uint64(1)<<(l&31) - 1
+// groupValues appends sorted values to bins[:used], and returns the new number of bins. It returns false if they do
+// not fit.
+func groupValues(bins []bin, used int, values []uint32) (int, bool) {
 	last, index, n := used-1, ^uint32(0), uint64(0)
 	if used > 0 {
-		index, n = firstIndex, bins[last].count
+		index, n = uint32(bins[last].index), bins[last].count
 	}
-	bit, unsorted := uint(0), uint32(0)
 	for _, v := range values {
-		v = firstIndex + v<<(l&31) + uint32(loadBits(b, bit)&mask)
-		bit += l
-		// Bin indexes are far below 2^31, so bit 31 of the difference is set if the index has
-		// decreased.
-		unsorted |= v - index
 		// 1 if v is in the same bin as the previous value, else 0; a branch would be unpredictable
 		same := (uint64(v-index) - 1) >> 63
 		last += 1 - int(same)
@@ -460,16 +449,8 @@ func readLowBits(bins []bin, used int, values []uint32, b []byte, l uint, firstI
 		}
 		bins[last] = bin{int32(v), n}
 	}
-	return last + 1, unsorted>>31 == 0 && index <= lastIndex
+	return last + 1, true
 }
 
 // hasZeroPadding reports whether the bits from position n to the end of their byte are zero.
 func hasZeroPadding(b []byte, n uint) bool { return n%8 == 0 || b[n/8]>>(n%8) == 0 }
-
-// loadBits returns at least 32 bits of b, starting at the given bit. Bits past the end are zero.
-func loadBits(b []byte, bit uint) uint64 {
-	if at := bit >> 3; at+8 <= uint(len(b)) {
-		return binary.LittleEndian.Uint64(b[at:]) >> (bit & 7)
-	}
-	return loadPartialWord(b[bit>>3:]) >> (bit & 7)
-}

@@ -156,10 +156,16 @@ func (n Number) Cmp(o Number) int {
 	return 1
 }
 
-func (n Number) less(o Number) bool { return n.Cmp(o) < 0 }
+func (n Number) less(o Number) bool {
+	// If either is positive, the bits of two floats are ordered as those of two integers are.
+	if n.isFloat == o.isFloat && int64(n.bits&o.bits) >= 0 {
+		return int64(n.bits) < int64(o.bits)
+	}
+	return n.Cmp(o) < 0
+}
 
 // sign returns -1, 0 or +1.
-func (n Number) sign() int { return n.Cmp(Number{}) }
+func (n Number) sign() int { return int(int64(n.bits)>>63) | int(-n.bits>>63) } // a float is never zero
 
 // neg returns -n.
 func (n Number) neg() Number {

@@ -264,7 +264,7 @@ func (p *packedSketch) decode(b []byte, tmp *scratchBuffers) bool {
 }
 
 func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
-	p.bins = tmp.resizeBins(int(p.count))
+	p.bins = resize(&tmp.bins, int(p.count))
 	p.bins[0], p.bins[p.count-1] = bin{p.firstBinIndex, 1}, bin{p.lastBinIndex, 1}
 	inner, index, k := p.bins[1:p.count-1], int64(p.firstBinIndex), p.riceParameterForGaps()
 	for i := range inner {
@@ -281,7 +281,7 @@ func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
 }
 
 func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) {
-	bins := tmp.resizeBins(int(p.binIndexSpan()) + 1)
+	bins := resize(&tmp.bins, int(p.binIndexSpan()) + 1)
 	var mean runningMean
 	used, left := 0, p.count
 	for i := p.firstBinIndex; i < p.lastBinIndex; i++ {

@@ -206,47 +206,71 @@ func (w *riceWriter) writeDense(bins []bin) (used int) {
 	return used
 }
 
-// readRice reverses appendRice. It returns the bins, which use the memory of tmp, and the rest of
+// readRice reverses appendRice. It decodes a payload into p, in the memory of tmp, and returns the rest of
 // b. ok is false for more than MaxBins bins, an index out of range, or an encoding that is not
-// canonical.
-func readRice(tmp *scratchBuffers, b []byte, numValues uint64, firstIndex, indexSpan uint32) (bins []bin, rest []byte, ok bool) {
-	// Allocate one spare element, which an empty bin may temporarily occupy.
-	bins = tmp.resizeBins(int(min(numValues, uint64(indexSpan)+1, MaxBins)) + 1)
-	to := &riceReader{
-		bitReader: bitReader{input: b}, riceModel: newRiceModel(numValues, indexSpan), bins: bins,
-		remainingValues: numValues, nextEncodedIndex: uint64(firstIndex), lastEncodedIndex: uint64(firstIndex) + uint64(indexSpan), maxGap: uint64(indexSpan),
+// canonical. If forMerge is set, it may leave the counts of dense mode in p.smallCounts.
+func (p *decodedSignBins) readRice(tmp *scratchBuffers, b []byte, forMerge bool) (rest []byte, ok bool) {
+	numValues, first, span := p.valueCount-2, uint64(p.lowestEncodedIndex), uint64(p.encodedIndexSpan)
+	r := &riceReader{
+		riceModel:       newRiceModel(numValues, p.encodedIndexSpan),
+		bins:            resize(&tmp.bins, int(min(numValues, span+1, MaxBins))+1), // an empty bin may occupy the spare element
+		remainingValues: numValues, nextEncodedIndex: first, lastEncodedIndex: first + span, maxGap: span,
 	}
-	to.fillBuffer() // the fast paths load only whole words, which a short payload lacks
+	r.setInput(b)
 
 	// A few full bins have hardly any short codes, so trying the table would cost more than it saves.
-	if numValues < uint64(indexSpan)*uint64(indexSpan) {
-		to.table = loadRiceTable()
+	if numValues < span*span {
+		r.table = loadRiceTable()
 	}
 
-	for to.remainingValues > 0 {
-		if to.meanCount < denseModeThreshold {
-			if to.table != nil && to.meanGap+to.meanCountMinusOne < shortSparseMeans {
-				to.readShortSparse(to.table)
-			}
-			ok = to.readSparse()
-		} else {
-			if to.table != nil {
-				to.readShortDense(to.table)
-			}
-			ok = to.readDense()
-		}
-		if !ok {
-			return nil, nil, false
-		}
+	// Adding an array of counts is faster than listing and adding its bins, unless the bins outnumber the bits.
+	counts := resize(&tmp.smallCounts, int(min(span+1, MaxBins)))
+	keepsCounts := forMerge && r.table != nil && span < min(MaxBins, uint64(r.sizeBits()))
+	if keepsCounts {
+		clear(counts)
 	}
-	rest, ok = to.remainingBytes()
-	return bins[:to.numBins], rest, ok && to.numBins <= MaxBins
+
+	for ok = true; ok && r.remainingValues > 0; {
+		if r.meanCount < denseModeThreshold {
+			if r.hasShortSparseCodes(r.meanGap, r.meanCountMinusOne) {
+				r.readShortSparse()
+			}
+			ok = r.readSparse()
+			continue
+		}
+
+		switch {
+		case !r.hasShortDenseCodes(r.meanCount, r.meanDeviation):
+		case keepsCounts:
+			if p.smallCounts == nil {
+				p.firstSmallCountIndex = uint32(min(r.nextEncodedIndex, r.lastEncodedIndex))
+			}
+			at := min(r.nextEncodedIndex-first, span)
+			used := uint64(r.readShortDense(counts[at:]))
+			p.smallCounts = counts[uint64(p.firstSmallCountIndex)-first : at+used]
+			r.nextEncodedIndex += used
+		default:
+			// Each count needs room in r.bins.
+			used := r.readShortDense(counts[:min(len(counts), len(r.bins)-r.numBins)])
+			r.numBins += listBins(r.bins[r.numBins:], counts[:used], int32(r.nextEncodedIndex))
+			r.nextEncodedIndex += uint64(used)
+		}
+		ok = r.readDense()
+	}
+
+	// Truncated input has been read as zeros.
+	if !ok || r.bit > r.sizeBits() || !hasZeroPadding(b, r.bit) || r.numBins > MaxBins {
+		return nil, false
+	}
+	p.bins = r.bins[:r.numBins]
+	return b[(r.bit+7)/8:], true
 }
 
 // riceReader is the state of decoding a Rice payload.
 type riceReader struct {
-	bitReader
+	randomAccessBits
 	riceModel
+	bit     uint       // position of the next code
 	table   *riceTable // nil if the general loops decode the whole payload
 	bins    []bin
 	numBins int
@@ -257,59 +281,66 @@ type riceReader struct {
 	nextEncodedIndex, lastEncodedIndex, maxGap uint64
 }
 
+func (r *riceReader) hasShortSparseCodes(gaps, extras runningMean) bool {
+	return gaps+extras < shortSparseMeans && r.table != nil
+}
+
+func (r *riceReader) hasShortDenseCodes(density, spread runningMean) bool {
+	return density < shortCountMeans && spread < shortCodeMeans && r.table != nil
+}
+
+// readLongCode decodes any Rice code with parameter k. It returns false if the code is not canonical.
+func (r *riceReader) readLongCode(k uint) (v uint64, ok bool) {
+	word := r.peek(r.bit)
+	if q := trailingOnes(word); q < riceEscape {
+		r.bit += q + 1 + k
+		return uint64(q)<<k | r.peek64(r.bit-k)&lowMask(k), true
+	}
+
+	length := uint(word>>riceEscape&63) + 1
+	r.bit += riceEscape + 6 + length
+	v = r.peek64(r.bit-length) & (1<<length - 1)
+	return v, v>>(length-1) == 1 && v>>k >= riceEscape
+}
+
 // readSparse decodes gaps and counts until the bins become dense, or riceTable applies again. It
 // returns false for invalid input.
 func (r *riceReader) readSparse() bool {
 	density, gaps, extras := r.meanCount, r.meanGap, r.meanCountMinusOne
-	acc, held := r.bitBuffer, r.bitCount
 	for r.remainingValues > 0 && density < denseModeThreshold {
-		gapK, excessK := gaps.riceParameter()&63, extras.riceParameter()&63
-		if r.pos+8 <= len(r.input) {
-			acc, held = r.refillLocalBuffer(acc, held)
-		} else if left := len(r.input) - r.pos; left > 0 && len(r.input) >= 8 {
-			// The last word is much of a short payload. Shift out its bytes that were already loaded.
-			last := binary.LittleEndian.Uint64(r.input[len(r.input)-8:])
-			acc |= last >> (uint(64-8*left) & 63) << (held & 63)
-			loaded := min(left, int(63-held)>>3)
-			r.pos += loaded
-			held += 8 * uint(loaded)
-		}
-		// Decode the Rice codes of the gap and of the count together, unless they are long.
-		q := trailingOnes(acc)
-		rest := acc >> ((q + 1) & 63)
-		gap := uint64(q)<<gapK | rest&(1<<gapK-1)
-		rest >>= gapK
-		p := trailingOnes(rest)
-		rest >>= (p + 1) & 63
-		more := uint64(p)<<excessK | rest&(1<<excessK-1)
-		if used := q + p + 2 + gapK + excessK; max(q, p) < riceEscape && used <= held {
-			acc = rest >> excessK
-			held -= used
+		// Decode the Rice codes of the gap and of the count from one word, unless they are long.
+		gapK, excessK := gaps.riceParameter(), extras.riceParameter()
+		word := r.peek(r.bit)
+		gap, gapBits := decodeShortRice(word, gapK)
+		more, moreBits := decodeShortRice(word>>(gapBits&63), excessK)
+		if max(gapBits-gapK, moreBits-excessK) <= riceEscape && gapBits+moreBits <= peekBits {
+			r.bit += gapBits + moreBits
 		} else {
-			r.bitBuffer, r.bitCount = acc, held
-			gap, more = r.readRice(gapK), r.readRice(excessK)
-			if r.failed {
+			var hasGap, hasMore bool
+			gap, hasGap = r.readLongCode(gapK)
+			more, hasMore = r.readLongCode(excessK)
+			if !hasGap || !hasMore {
 				return false
 			}
-			acc, held = r.bitBuffer, r.bitCount
 		}
+
 		n := more + 1
-		r.nextEncodedIndex += min(gap, r.maxGap+1)
-		if r.nextEncodedIndex > r.lastEncodedIndex || more >= r.remainingValues || r.numBins >= len(r.bins) {
+		index := r.nextEncodedIndex + min(gap, r.maxGap+1)
+		if index > r.lastEncodedIndex || more >= r.remainingValues || r.numBins >= len(r.bins) {
 			return false
 		}
-		gaps, extras = gaps.next(gap), extras.next(more)
-		density = density.next(approxCountPerBin(n, gap))
-		r.bins[r.numBins] = bin{int32(r.nextEncodedIndex), n}
+		r.bins[r.numBins] = bin{int32(index), n}
 		r.numBins++
 		r.remainingValues -= n
-		r.nextEncodedIndex++
-		if gaps+extras < shortSparseMeans && r.table != nil {
+		r.nextEncodedIndex = index + 1
+
+		gaps, extras = gaps.next(gap), extras.next(more)
+		density = density.next(approxCountPerBin(n, gap))
+		if r.hasShortSparseCodes(gaps, extras) {
 			break
 		}
 	}
 	r.meanCount, r.meanGap, r.meanCountMinusOne = density, gaps, extras
-	r.bitBuffer, r.bitCount = acc, held
 	return true
 }
 
@@ -317,43 +348,30 @@ func (r *riceReader) readSparse() bool {
 // It returns false for invalid input.
 func (r *riceReader) readDense() bool {
 	density, spread := r.meanCount, r.meanDeviation
-	acc, held := r.bitBuffer, r.bitCount
 	for r.remainingValues > 0 && density >= denseModeThreshold {
-		deviationK := spread.riceParameter() & 63
-		if r.pos+8 <= len(r.input) {
-			acc, held = r.refillLocalBuffer(acc, held)
+		k, ok := spread.riceParameter(), true
+		deviation, size := decodeShortRice(r.peek(r.bit), k)
+		if size-k <= riceEscape && size <= peekBits {
+			r.bit += size
+		} else if deviation, ok = r.readLongCode(k); !ok {
+			return false
 		}
-		q := trailingOnes(acc)
-		rest := acc >> ((q + 1) & 63)
-		deviation := uint64(q)<<deviationK | rest&(1<<deviationK-1)
-		if used := q + 1 + deviationK; q < riceEscape && used <= held {
-			acc = rest >> deviationK
-			held -= used
-		} else {
-			r.bitBuffer, r.bitCount = acc, held
-			deviation = r.readRice(deviationK)
-			if r.failed {
-				return false
-			}
-			acc, held = r.bitBuffer, r.bitCount
-		}
+
 		n := decodeDeviationFromMean(deviation, density)
 		if r.nextEncodedIndex > r.lastEncodedIndex || n > r.remainingValues || r.numBins >= len(r.bins) {
 			return false
 		}
-		density, spread = density.next(n), spread.next(deviation)
 		// Store an empty bin too, and let the next bin overwrite it.
 		r.bins[r.numBins] = bin{int32(r.nextEncodedIndex), n}
-		if n > 0 {
-			r.numBins++
-		}
+		r.numBins += int(-n >> 63)
 		r.remainingValues -= n
 		r.nextEncodedIndex++
-		if r.table != nil && spread < shortCodeMeans {
+
+		density, spread = density.next(n), spread.next(deviation)
+		if r.hasShortDenseCodes(density, spread) {
 			break
 		}
 	}
 	r.meanCount, r.meanDeviation = density, spread
-	r.bitBuffer, r.bitCount = acc, held
 	return true
 }

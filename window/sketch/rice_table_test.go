@@ -1,6 +1,7 @@
 package sketch
 
 import (
+	"bytes"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 func TestRiceTable_AgreesWithTheReference(t *testing.T) {
 	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	var tmp scratchBuffers
 	for range 2000 {
 		var bins []bin
 		var index int32
@@ -21,9 +23,9 @@ func TestRiceTable_AgreesWithTheReference(t *testing.T) {
 			}
 		}
 
-		// The span, the count or the input may end too early.
+		// The span, the count or the input may end too early, or a bit may flip.
 		count, span := totalCount(bins), uint32(index)
-		fault := random.IntN(5)
+		fault := random.IntN(6)
 		switch fault {
 		case 0:
 			span = random.Uint32N(span)
@@ -31,16 +33,29 @@ func TestRiceTable_AgreesWithTheReference(t *testing.T) {
 			count = 1 + random.Uint64N(count)
 		}
 		b := appendRice(nil, bins, count, 0, span)
-		if fault == 2 {
+		switch fault {
+		case 2:
 			b = b[:random.IntN(len(b))]
+		case 3:
+			b[random.IntN(len(b))] ^= 1 << random.IntN(8)
 		}
 
 		reference := referenceBitsOf(b)
 		want, wantOK := reference.readBins(count, 0, span)
 		wantOK = wantOK && reference.readBits(uint(-reference.readPos&7)) == 0
-		got, _, ok := readRice(new(scratchBuffers), b, count, 0, span)
-		if ok != wantOK || ok && !slices.Equal(got, want) {
-			t.Fatalf("readRice(%x, %d, %d) = %v, %v, want %v, %v", b, count, span, got, ok, want, wantOK)
+		wantOK = wantOK && bytes.HasPrefix(b, appendRice(nil, want, count, 0, span)) // the reference accepts needless escapes
+		for _, forMerge := range []bool{false, true} {
+			p := decodedSignBins{valueCount: count + 2, encodedIndexSpan: span}
+			_, ok := p.readRice(&tmp, b, forMerge)
+
+			got := p.bins
+			if forMerge {
+				small := make([]bin, len(p.smallCounts)+1)
+				got = sortBins(append(small[:listBins(small, p.smallCounts, int32(p.firstSmallCountIndex))], got...))
+			}
+			if ok != wantOK || ok && !slices.Equal(got, want) {
+				t.Fatalf("readRice(%x, %d, %d, %v) = %v, %v, want %v, %v", b, count, span, forMerge, got, ok, want, wantOK)
+			}
 		}
 	}
 }

@@ -47,6 +47,9 @@ type decodedSignBins struct {
 	bitmapBinCount          uint32
 	// one count per bin, including empty bins; set only if the payload has the frames format
 	consecutiveBinCounts []uint64
+	// likewise, for values of a Rice payload that are not in bins
+	smallCounts          []uint8
+	firstSmallCountIndex uint32
 
 	payloadFormat byte
 	payload       []byte // the encoded payload, including its format byte
@@ -56,26 +59,19 @@ type decodedSignBins struct {
 type scratchBuffers struct {
 	encodedIndexes []uint32
 	bins           []bin
+	smallCounts []uint8
 	wordBuffer     []uint64 // holds an Elias-Fano bitmap during encoding, or bin counts during decoding
 
 	framesPayload  []byte
 	encodedSection []byte // the encoding of one layer, or of the explicit buckets
 }
 
-// resizeBins returns a reused slice of n bins with arbitrary contents.
-func (tmp *scratchBuffers) resizeBins(n int) []bin {
-	if cap(tmp.bins) < n {
-		tmp.bins = make([]bin, n)
+// resize returns n elements of a reused buffer, with arbitrary contents.
+func resize[T any](buffer *[]T, n int) []T {
+	if cap(*buffer) < n {
+		*buffer = make([]T, n)
 	}
-	return tmp.bins[:n]
-}
-
-// resizeValues returns a reused slice of n values with arbitrary contents.
-func resizeValues(values *[]uint32, n int) []uint32 {
-	if cap(*values) < n {
-		*values = make([]uint32, n)
-	}
-	return (*values)[:n]
+	return (*buffer)[:n]
 }
 
 // extremesOfSign returns two values of the given sign: outer is the farthest from zero, and inner
@@ -95,7 +91,7 @@ func (s *Sketch) appendBinsOfSign(b []byte, negative bool, source []bin, numValu
 		return b
 	}
 	c := binIndexMapOf(s.binShift, s.hasFloats)
-	bins := tmp.resizeBins(len(source))
+	bins := resize(&tmp.bins, len(source))
 	c.encodeBinIndexes(bins, source)
 	last := len(bins) - 1
 	low, high := uint32(bins[0].index), uint32(bins[last].index)
@@ -156,10 +152,12 @@ func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, forMer
 	case p.payloadFormat == formatEliasFano && count <= maxEliasFanoValues:
 		r.unread, ok = p.readEliasFano(tmp, r.unread, forMerge)
 	case p.payloadFormat == formatRice:
-		p.bins, r.unread, ok = readRice(tmp, r.unread, count, p.lowestEncodedIndex, p.encodedIndexSpan)
+		r.unread, ok = p.readRice(tmp, r.unread, forMerge)
 	case p.payloadFormat == formatFrames:
 		if p.consecutiveBinCounts, r.unread, ok = readFrames(tmp, r.unread, count, p.encodedIndexSpan); ok && !forMerge {
-			p.countsToBins(tmp)
+			bins := resize(&tmp.bins, MaxBins + 1)
+			p.bins = bins[:listBins(bins, p.consecutiveBinCounts, int32(p.lowestEncodedIndex))]
+			p.consecutiveBinCounts = nil
 		}
 	}
 	p.payload = p.payload[:len(p.payload)-len(r.unread)]
@@ -168,16 +166,15 @@ func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, forMer
 	}
 }
 
-// countsToBins converts p.consecutiveBinCounts, which include zeros, to a list of at most MaxBins
-// non-empty bins.
-func (p *decodedSignBins) countsToBins(tmp *scratchBuffers) {
-	bins := tmp.resizeBins(MaxBins + 1)
-	used := uint64(0)
-	for k, n := range p.consecutiveBinCounts {
-		bins[used] = bin{int32(p.lowestEncodedIndex) + int32(k), n} // an empty bin is overwritten by the next one
-		used += (n | -n) >> 63
+// listBins puts the non-zero counts of consecutive bins in bins, and returns their number. If the last count is zero,
+// bins needs a spare element.
+func listBins[T uint8 | uint64](bins []bin, counts []T, firstIndex int32) (used int) {
+	for k, count := range counts {
+		n := uint64(count)
+		bins[used] = bin{firstIndex + int32(k), n} // an empty bin is overwritten by the next one
+		used += int((n | -n) >> 63)
 	}
-	p.bins, p.consecutiveBinCounts = bins[:used], nil
+	return used
 }
 
 // smallestPositiveValue returns the smallest positive number that a sketch with or without floats
