@@ -89,6 +89,23 @@ func (s *Sketch) UnmarshalBinary(b []byte) error {
 	return nil
 }
 
+// UnmarshalTrusted is a faster UnmarshalBinary for bytes that an encoder wrote. It may accept all that
+// Accumulator.MergeBinary does.
+func (s *Sketch) UnmarshalTrusted(b []byte) error {
+	body, err := verifiedBody(b)
+	if err != nil || isLayeredEncoding(b) {
+		return s.UnmarshalBinary(b)
+	}
+
+	buf := codecBufferPool.Get().(*codecBuffers)
+	defer codecBufferPool.Put(buf)
+	if err := buf.decode(body, &buf.scratch, false); err != nil {
+		return err
+	}
+	buf.copyTo(s)
+	return nil
+}
+
 // Check validates an encoded sketch as UnmarshalBinary does, and returns its header or ErrCorrupt.
 func Check(b []byte) (Header, error) {
 	buf := codecBufferPool.Get().(*codecBuffers)

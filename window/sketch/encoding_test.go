@@ -224,6 +224,10 @@ func checkForged(tb testing.TB, description string, b []byte) (accepted bool) {
 	if err == nil && !s.Empty() {
 		checkInvariants(tb, description, &s)
 	}
+	var trusted Sketch
+	if trustedErr := trusted.UnmarshalTrusted(b); err == nil && (trustedErr != nil || !bytes.Equal(encode(&trusted), b)) {
+		tb.Fatalf("%s: UnmarshalTrusted(%x) = %x, %v", description, b, encode(&trusted), trustedErr)
+	}
 	precision := MaxPrecision
 	if h, err := ReadHeader(b); err == nil {
 		precision = h.Precision

@@ -22,6 +22,8 @@ type table struct {
 	units       []string // as in window.Result
 	lacksLabels bool     // see maxLabels
 
+	encodedPools [2][]byte // the merged values of each window; nil before summarise
+
 	counts [2]float64 // of all values
 	edges  []float64  // divide the values into cells; a cell includes its upper edge
 
@@ -221,6 +223,7 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch, use pur
 	scale := t.chooseEdges(pooled)
 	for w, values := range pooled {
 		t.counts[w] = float64(values.Count())
+		t.encodedPools[w], _ = values.MarshalBinary() // never fails
 	}
 	geometricScale := t.chooseGeometricScale(pooled, scale)
 
@@ -245,7 +248,7 @@ func (t *table) summarise(ctx context.Context, pooled [2]*sketch.Sketch, use pur
 				continue
 			}
 
-			if err := decoded.UnmarshalBinary(in.sketch); err != nil {
+			if err := decoded.UnmarshalTrusted(in.sketch); err != nil {
 				node := t.columns[nodeColumn].values[s.values[nodeColumn]]
 				return fmt.Errorf("decode a sketch of node %s: %w", node, err)
 			}
