@@ -6,6 +6,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/federation"
+	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -85,13 +86,34 @@ func (r *queryRun) seriesNodes(nodes []uint32) []string {
 	return nil
 }
 
+// scanNodes passes the rows of some nodes to a new evaluation. It also returns those with values in the last window.
+func (r *queryRun) scanNodes(g metricGroup, nodes []uint32) (evaluate.Evaluation, *rows.NodeSet, error) {
+	if q := &r.plan.query; !q.Weighs() || q.HasSteps() || r.plan.hasListedWindows {
+		scan, evaluation := r.newEvaluationScan(g.metrics, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
+		return evaluation, &scan.seenNodes, runPasses(scan, evaluation, r.plan.passes...)
+	}
+
+	votes, seen := r.evaluator.StartVotes(g.labels), new(rows.NodeSet)
+	for batch := range slices.Chunk(nodes, maxNodesPerScan(r.plan.passes)) {
+		scan := r.newEvaluationScan(g.metrics, batch)
+		votes.SetNodes(r.scanner.idsOf(batch))
+		if err := runPasses(scan, votes, r.plan.passes...); err != nil {
+			return nil, nil, err
+		}
+		for i, word := range scan.seenNodes.Words() {
+			seen.AddWord(i, word)
+		}
+	}
+	return votes, seen, nil
+}
+
 func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() error) error {
 	first := r.evaluator.Count()
-	scan, evaluation := r.newEvaluationScan(g.metrics, nodes), r.evaluator.Start(g.labels, r.seriesNodes(nodes))
-	if err := runPasses(scan, evaluation, r.plan.passes...); err != nil {
+	evaluation, seenNodes, err := r.scanNodes(g, nodes)
+	if err != nil {
 		return err
 	}
-	if err := r.findMissingNodes(g, scan); err != nil {
+	if err := r.findMissingNodes(g, seenNodes); err != nil {
 		return err
 	}
 	toBound := r.completeness
@@ -109,12 +131,12 @@ func (r *queryRun) evaluateBatch(g metricGroup, nodes []uint32, done func() erro
 }
 
 // findMissingNodes sets r.completeness or r.absence after a scan of the query's window.
-func (r *queryRun) findMissingNodes(g metricGroup, scan *sketchScan) (err error) {
+func (r *queryRun) findMissingNodes(g metricGroup, seenNodes *rows.NodeSet) (err error) {
 	finder := missingNodeFinder{scanner: r.probe, plan: r.plan, nodeFilter: r.nodeFilter}
 	if r.plan.partial != nil {
-		r.absence, err = finder.findAbsence(g, &scan.seenNodes)
+		r.absence, err = finder.findAbsence(g, seenNodes)
 	} else {
-		r.completeness, err = finder.find(g, &scan.seenNodes)
+		r.completeness, err = finder.find(g, seenNodes)
 	}
 	if err != nil && r.probe.reachedRowLimit(err) {
 		r.warnings, err = []string{"missing nodes were not looked for, because that needs too many rows: ask for a shorter span"}, nil

@@ -228,7 +228,7 @@ func (r *numbersRun) mergeSketches(g metricGroup) error {
 }
 
 func (r *numbersRun) finish(g metricGroup, scan *sketchScan) error {
-	if err := r.findMissingNodes(g, scan); err != nil {
+	if err := r.findMissingNodes(g, &scan.seenNodes); err != nil {
 		return err
 	}
 	return r.table.Finish(func(s evaluate.Series) error {

@@ -60,9 +60,10 @@ type queryPlan struct {
 	// set only with them, or with parts of the week.
 	selectedTime spanset.Set
 
-	passes    []*scanPass
-	groups    []metricGroup
-	allGroups []metricGroup // includes those that the query's OnlySeries omits
+	passes           []*scanPass
+	hasListedWindows bool // the passes are for listed or sliding windows, not for steps
+	groups           []metricGroup
+	allGroups        []metricGroup // includes those that the query's OnlySeries omits
 
 	mergedUnits     []string // units that differ among metrics that are merged together
 	expiredBefore   int64    // see window.Answer.ExpiredBefore
@@ -474,7 +475,8 @@ func (p *planner) planPasses(plan *queryPlan, maxSubwindows int) error {
 	}
 
 	plan.passes = lists.Map(passes, plan.newPass)
-	if p.numbers != nil || p.listsSeveralWindows() || q.Rolls() || plan.span.Empty() {
+	plan.hasListedWindows = p.numbers != nil || p.listsSeveralWindows() || q.Rolls()
+	if plan.hasListedWindows || plan.span.Empty() {
 		return nil
 	}
 

@@ -102,6 +102,25 @@ func TestVotes_ReportsMissingNodes(t *testing.T) {
 	}
 }
 
+// The nodes of one window are scanned in batches, and still give one result with all of them.
+func TestVotes_CombinesBatchesOfNodes(t *testing.T) {
+	const nodes = 5000
+	db := newDB(t)
+	deltas := []Delta{newDelta("m", "gone", 0, 1)}
+	for i := range int64(nodes) {
+		deltas = append(deltas, newDelta("m", fmt.Sprint(i), 0, 1), newDelta("m", fmt.Sprint(i), 10, slices.Repeat([]int64{i / 100}, int(1+i%3))...))
+	}
+	mustApply(t, db, batches(2, 0, batch(1, 1, 0, deltas...)))
+
+	a := mustQuery(t, db, window.Query{Metric: "m", Span: spanOf(10, 20), Vote: window.PerNode})
+	if len(a.Results) != 1 || a.Results[0].Nodes != nodes || a.Results[0].Estimates[0].Float64() != 24.5 {
+		t.Errorf("results %+v, want one of %d nodes with the median 24.5", a.Results, nodes)
+	}
+	if c := a.Completeness; c == nil || c.Missing != 1 || !c.Bounded {
+		t.Errorf("completeness %+v, want one missing node and a bound", c)
+	}
+}
+
 func TestVotes_ReportsDamage(t *testing.T) {
 	db := newDB(t)
 	mustApply(t, db, batches(2, 0, batch(1, 1, 0, newDelta("m", "a", 0, 1), Delta{Metric: "m", Node: "b", Start: 0, Count: 1, Sketch: []byte("no sketch")})))

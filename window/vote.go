@@ -98,24 +98,34 @@ type Votes struct {
 // parts[i] is the sketch of nodes[i], at the given precision. There must be at least one sketch,
 // and none may be empty. Their order does not matter, and they are not modified.
 func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.Sketch) *sketch.Mixture {
-	m, capped := q.weightNodeSketches(precision, parts)
+	counts := make([]uint64, len(parts))
+	for i, p := range parts {
+		counts[i] = p.Count()
+	}
+	return q.WeighEach(r, precision, nodes, counts, func(i int) *sketch.Sketch { return parts[i] })
+}
+
+// WeighEach is like Weigh, but fetches the sketches on demand, as sketch.MixtureOf does. counts has their
+// numbers of values.
+func (q Query) WeighEach(r *Result, precision int, nodes []string, counts []uint64, part func(i int) *sketch.Sketch) *sketch.Mixture {
+	m, capped := q.weightNodeSketches(precision, counts, part)
 	pooled := m.Pooled()
 	r.Count, r.Min, r.Max, r.Nodes = pooled.Count(), pooled.Min(), pooled.Max(), len(nodes)
 	r.Estimates, r.Extremes = q.estimateQuantiles(m), ExtremesOf(pooled)
 	r.Explain(pooled, precision)
 	top := 0
-	for i, p := range parts {
-		if c := cmp.Compare(p.Count(), parts[top].Count()); c > 0 || c == 0 && nodes[i] < nodes[top] {
+	for i, count := range counts {
+		if c := cmp.Compare(count, counts[top]); c > 0 || c == 0 && nodes[i] < nodes[top] {
 			top = i
 		}
 	}
 	v := &Votes{Node: nodes[top], Capped: capped, Pooled: q.estimateQuantiles(pooled)}
-	v.ValueShare = Fraction(parts[top].Count(), r.Count, big.ToNearestEven)
+	v.ValueShare = Fraction(counts[top], r.Count, big.ToNearestEven)
 	switch capped {
 	case 0:
 		v.VoteShare = v.ValueShare
-	case len(parts):
-		v.VoteShare = Fraction(1, uint64(len(parts)), big.ToNearestEven)
+	case len(nodes):
+		v.VoteShare = Fraction(1, uint64(len(nodes)), big.ToNearestEven)
 	default:
 		v.VoteShare = Fraction(uint64(q.MaxShare), uint64(sketch.Whole), big.ToNearestEven)
 	}
@@ -125,44 +135,57 @@ func (q Query) Weigh(r *Result, precision int, nodes []string, parts []*sketch.S
 
 // weightNodeSketches combines one sketch per node into a weighted distribution. It also returns the
 // number of nodes whose weight it capped.
-func (q Query) weightNodeSketches(precision int, parts []*sketch.Sketch) (m *sketch.Mixture, capped int) {
+func (q Query) weightNodeSketches(precision int, counts []uint64, part func(i int) *sketch.Sketch) (m *sketch.Mixture, capped int) {
+	var descending []uint64
 	left := uint64(0)
 	if q.Vote == PerValue {
-		parts = slices.Clone(parts)
-		slices.SortFunc(parts, func(a, b *sketch.Sketch) int { return cmp.Compare(b.Count(), a.Count()) })
-		capped, left = countCappedNodes(parts, uint64(q.MaxShare))
+		descending = slices.SortedFunc(slices.Values(counts), func(a, b uint64) int { return cmp.Compare(b, a) })
+		capped, left = countCappedNodes(descending, uint64(q.MaxShare))
 	}
 	if left == 0 {
-		return sketch.NewMixture(precision, parts, slices.Repeat([]uint64{1}, len(parts))), len(parts)
+		return sketch.MixtureOf(precision, slices.Repeat([]uint64{1}, len(counts)), part), len(counts)
 	}
-	// The nodes below MaxShare are merged, and share the remaining votes.
+
+	// The nodes below MaxShare are merged, and share the remaining votes. Nodes of equal counts are capped alike.
 	pool := sketch.NewAccumulator(precision)
-	for _, p := range parts[capped:] {
-		pool.Merge(p)
+	var cappedNodes []int
+	for i, count := range counts {
+		if count > descending[capped] {
+			cappedNodes = append(cappedNodes, i)
+		} else {
+			pool.Merge(part(i))
+		}
 	}
+
+	pooled := pool.Sketch()
 	weights := append(slices.Repeat([]uint64{uint64(q.MaxShare)}, capped), left)
-	return sketch.NewMixture(precision, append(parts[:capped:capped], pool.Sketch()), weights), capped
+	return sketch.MixtureOf(precision, weights, func(i int) *sketch.Sketch {
+		if i == capped {
+			return pooled
+		}
+		return part(cappedNodes[i])
+	}), capped
 }
 
 // countCappedNodes returns how many of the largest nodes must be capped, so that no node exceeds
 // the given share of the votes. It also returns the share left for the other nodes, in billionths.
-// That is 0 if even equal weights exceed the cap. The sketches must be sorted by descending count.
-func countCappedNodes(parts []*sketch.Sketch, share uint64) (m int, left uint64) {
+// That is 0 if even equal weights exceed the cap. The counts must descend.
+func countCappedNodes(counts []uint64, share uint64) (m int, left uint64) {
 	rest := uint64(0)
-	for _, p := range parts {
-		rest += p.Count()
+	for _, count := range counts {
+		rest += count
 	}
 	left = uint64(sketch.Whole)
 	// The nodes whose vote is not limited share the remaining weight in proportion to their counts.
 	// Stop at the first node whose part of that weight is at most the limit, share.
-	for m, p := range parts {
-		h1, l1 := bits.Mul64(left, p.Count())
+	for m, count := range counts {
+		h1, l1 := bits.Mul64(left, count)
 		h2, l2 := bits.Mul64(share, rest)
 		if h1 < h2 || h1 == h2 && l1 <= l2 {
 			return m, left
 		}
 		// cannot underflow, because left ≤ share always takes the return above
-		left, rest = left-share, rest-p.Count()
+		left, rest = left-share, rest-count
 	}
-	return len(parts), 0
+	return len(counts), 0
 }

@@ -14,7 +14,8 @@ import (
 // rounded down by less than one unit. Where this rounding could change a quantile, exact fractions
 // are used instead. So every tie is found, and the order of the sketches does not matter.
 type Mixture struct {
-	sketches         []*Sketch
+	sketchAt         func(i int) *Sketch
+	counts           []uint64 // of each sketch
 	weights          []uint64
 	totalWeight      uint64 // sum of the weights of all sketches
 	fixedPointFactor uint64 // factor that converts a weight to fixed point, so that the total is about 2^62
@@ -37,14 +38,22 @@ type Mixture struct {
 // precision. The weights must total at most 2^32. It panics for other weights, and if the precision
 // is not between 5 and 8.
 func NewMixture(precision int, parts []*Sketch, weights []uint64) *Mixture {
-	m := &Mixture{sketches: parts, weights: weights, unweightedMerge: NewAccumulator(precision), hasEqualValueWeights: true}
-	for i, p := range parts {
+	return MixtureOf(precision, weights, func(i int) *Sketch { return parts[i] })
+}
+
+// MixtureOf is like NewMixture, but fetches the sketches on demand, as EnsembleOf does.
+func MixtureOf(precision int, weights []uint64, part func(i int) *Sketch) *Mixture {
+	m := &Mixture{sketchAt: part, weights: weights, unweightedMerge: NewAccumulator(precision), hasEqualValueWeights: true}
+	m.counts = make([]uint64, len(weights))
+	for i := range weights {
+		p := part(i)
+		m.counts[i] = p.Count()
 		m.unweightedMerge.Merge(p)
 		m.totalWeight += weights[i]
 		if p.Empty() || weights[i] == 0 || m.totalWeight > 1<<32 {
 			panic("sketch: weight out of range")
 		}
-		m.hasEqualValueWeights = m.hasEqualValueWeights && equalFractions(weights[i], p.Count(), weights[0], parts[0].Count())
+		m.hasEqualValueWeights = m.hasEqualValueWeights && equalFractions(weights[i], p.Count(), weights[0], m.counts[0])
 	}
 	m.unweightedMerge.fitToMaxBins()
 	m.fixedPointFactor = 1 << 62 / m.totalWeight
@@ -134,7 +143,7 @@ func (m *Mixture) findWeightStep(fraction *big.Rat) (k int, rank uint64, exactly
 	// Because of rounding, a stored cumulative weight is too low by less than 1 per sketch. So the
 	// stored weights only narrow the search to a range of bins. Exact arithmetic decides within
 	// that range.
-	slack := uint64(len(m.sketches))
+	slack := uint64(len(m.weights))
 	first := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight+slack >= rank })
 	last := sort.Search(len(m.weightSteps), func(k int) bool { return m.weightSteps[k].cumulativeWeight >= rank })
 	if first == last && m.weightSteps[last].cumulativeWeight > rank {
@@ -193,14 +202,14 @@ const (
 // down.
 func (m *Mixture) weightOf(part int, n uint64) uint64 {
 	high, low := bits.Mul64(n, m.weights[part]*m.fixedPointFactor)
-	w, _ := bits.Div64(high, low, m.sketches[part].Count())
+	w, _ := bits.Div64(high, low, m.counts[part])
 	return w
 }
 
 // addSketchWeights adds the weight of each bin of one sketch to m.binWeights. It rounds the
 // cumulative weight at each bin, so that rounding errors do not accumulate.
-func (m *Mixture) addSketchWeights(part int) {
-	p, d := m.sketches[part], m.unweightedMerge.metadata.binShift-m.sketches[part].binShift
+func (m *Mixture) addSketchWeights(part int, p *Sketch) {
+	d := m.unweightedMerge.metadata.binShift - p.binShift
 	var n, before uint64
 	next := func(count uint64) uint64 {
 		n += count
@@ -224,15 +233,12 @@ func (m *Mixture) addSketchWeights(part int) {
 // buildWeightSteps fills m.weightSteps with the cumulative weight of each bin, in ascending order
 // of value.
 func (m *Mixture) buildWeightSteps() {
-	for i := range m.sketches {
-		m.addSketchWeights(i)
-	}
+	builder := newWeightStepBuilder(m)
 	head := &m.unweightedMerge.metadata
 	if head.min == head.max {
 		m.weightSteps = []cumulativeWeightStep{{kind: stepMin, cumulativeWeight: m.totalWeight * m.fixedPointFactor}}
 		return
 	}
-	builder := newWeightStepBuilder(m)
 	sign, weights := &m.unweightedMerge.binsBySign[negativeSign], &m.binWeights[negativeSign]
 	for i := sign.usedTo - 1; i >= sign.usedFrom; i-- {
 		builder.add(stepNegative, i, sign.countAt(i), weights.countAt(i))
@@ -258,11 +264,14 @@ type weightStepBuilder struct {
 	cumulativeWeight uint64
 }
 
-// newWeightStepBuilder returns a builder for m.weightSteps. If the minimum is exact, it appends the
-// step for the minimum.
+// newWeightStepBuilder adds up the weights of all sketches, and returns a builder for m.weightSteps. If the
+// minimum is exact, it appends the step for the minimum.
 func newWeightStepBuilder(m *Mixture) *weightStepBuilder {
 	l, low := &weightStepBuilder{Mixture: m}, uint64(0)
-	for i, p := range m.sketches {
+	for i := range m.weights {
+		p := m.sketchAt(i)
+		m.addSketchWeights(i, p)
+
 		lows, highs := m.countValuesAtExtremes(p)
 		l.valuesAtMinCount, l.valuesAtMaxCount = l.valuesAtMinCount+lows, l.valuesAtMaxCount+highs
 		low, l.weightBelowMax = low+m.weightOf(i, lows), l.weightBelowMax+m.weightOf(i, p.count-highs)
@@ -342,8 +351,8 @@ func (m *Mixture) compareWeightExactly(count func(*Sketch) uint64, fraction *big
 	// keeps the common denominator small.
 	byDenominator := make(map[uint64]*big.Int)
 	term, factor := new(big.Int), new(big.Int)
-	for i, p := range m.sketches {
-		n, all := count(p), p.Count()
+	for i, all := range m.counts {
+		n := count(m.sketchAt(i))
 		if n == 0 {
 			continue
 		}

@@ -58,13 +58,13 @@ func (m *Mixture) layeredOrderStat(fraction *big.Rat, minComparison int) (a orde
 // given fraction of the total weight, in fixed point.
 func (m *Mixture) compareWeight(count func(*Sketch) uint64, fraction *big.Rat, rank uint64) int {
 	var weight uint64
-	for i, p := range m.sketches {
-		weight += m.weightOf(i, count(p))
+	for i := range m.weights {
+		weight += m.weightOf(i, count(m.sketchAt(i)))
 	}
 	switch {
 	case weight > rank:
 		return 1
-	case weight+uint64(len(m.sketches)) < rank:
+	case weight+uint64(len(m.weights)) < rank:
 		return -1
 	}
 	return m.compareWeightExactly(count, fraction)
@@ -100,7 +100,7 @@ func (s *Sketch) countValuesWhere(satisfies func(lower binEnd, upper Number) boo
 // weights are rounded, so the result serves only for estimates, not for bounds.
 func (m *Mixture) mergeWeighted() *Accumulator {
 	all := NewAccumulator(m.unweightedMerge.metadata.Precision())
-	for i, p := range m.sketches {
+	for i := range m.weights {
 		weigh := func(count, total *uint64) {
 			if *count > 0 {
 				*count = max(1, m.weightOf(i, *count))
@@ -116,7 +116,7 @@ func (m *Mixture) mergeWeighted() *Accumulator {
 				}
 			}
 		}
-		p = p.Clone()
+		p := m.sketchAt(i).Clone()
 		weighBins(p)
 		if e := p.layerSet; e != nil {
 			for k := range e.layers {

@@ -116,7 +116,9 @@ func (e *Evaluator) Close() { e.merger.close() }
 // nodes only for a query by node, or one that weights nodes. The latter cannot have subwindows.
 func (e *Evaluator) Start(labels []window.Label, nodes []string) Evaluation {
 	if e.query.Weighs() {
-		return &votes{nodeMerger: newNodeMerger(e.merger, nodes), evaluator: e, labels: labels}
+		v := e.StartVotes(labels)
+		v.SetNodes(nodes)
+		return v
 	}
 	return newWindowResults(e, labels, nodes)
 }

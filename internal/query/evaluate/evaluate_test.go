@@ -7,6 +7,7 @@ import (
 	"iter"
 	"maps"
 	"math/bits"
+	"math/rand/v2"
 	"reflect"
 	"slices"
 	"strings"
@@ -15,6 +16,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
@@ -240,16 +242,57 @@ func TestNodeSketches_AreBounded(t *testing.T) {
 	e := New(testSource{}, Options{Query: window.Query{Vote: window.PerNode}, Precision: precision})
 	defer e.Close()
 	for excess := range 2 {
-		v, o := e.Start(nil, testNodes).(*votes), e.NewOutliers()
-		v.bins.Store(int64(maxVoteBins - s.NumBins() + excess))
-		o.SetNodes(testNodes)
-		o.sizeBytes.Store(int64(maxOutlierBytes - len(encoded) + excess))
+		v, o := e.StartVotes(nil), e.NewOutliers()
+		for _, n := range []*nodeSketches{&v.nodeSketches, &o.nodeSketches} {
+			n.SetNodes(testNodes)
+			n.decodedBytes.Store(n.maxDecodedBytes)
+			n.encodedBytes.Store(int64(maxNodeSketchBytes - len(encoded) + excess))
+		}
 		for _, sink := range []Sink{v, o} {
 			err := cmp.Or(sink.Add(0, rowOf(s)), sink.End(firstSecond))
 			if in, ok := errors.AsType[*window.InputError](err); excess == 0 && err != nil || excess > 0 && (!ok || in.Field != "nodes") {
 				t.Errorf("%T, %d above its limit: %v", sink, excess, err)
 			}
 		}
+	}
+}
+
+// A result depends neither on the batches of nodes, nor on how many of their sketches are encoded.
+func TestVotes_EncodedBatchesEqualDecodedSketches(t *testing.T) {
+	random := rand.New(rand.NewPCG(testenv.Seed(t), 0))
+	for i := range 200 {
+		q := window.Query{Vote: window.PerNode, Quantiles: []float64{0, 0.25, 0.5, 0.99}}
+		if i%2 == 0 {
+			q.Vote, q.MaxShare = window.PerValue, sketch.Whole/sketch.Billionths(1+random.IntN(10))
+		}
+		e := New(testSource{}, Options{Query: q, Precision: precision})
+		v := e.StartVotes(nil)
+		v.maxDecodedBytes = random.Int64N(1000)
+
+		var ids []string
+		var parts []*sketch.Sketch
+		for node := range 1 + random.IntN(12) {
+			s := sketch.New(precision)
+			for range 1 + random.IntN(6) {
+				s.AddInt(random.Int64N(500) - 50)
+			}
+			if i%5 == 0 {
+				s, _ = sketch.Explicit{Edges: []float64{1, 10}, Counts: []uint64{1, random.Uint64N(5), 0}}.Sketch(precision) // the edges ascend
+			}
+			ids, parts = append(ids, fmt.Sprint(node)), append(parts, s)
+
+			v.SetNodes(ids[node:])
+			if err := cmp.Or(v.Add(0, rowOf(s)), v.End(firstSecond)); err != nil {
+				t.Fatal(err)
+			}
+		}
+
+		want := window.Result{Node: window.AllNodes, Span: firstSecond.Window}
+		q.Weigh(&want, precision, ids, parts)
+		if err := v.Finish(nil); err != nil || !reflect.DeepEqual(e.Results, []window.Result{want}) {
+			t.Fatalf("votes of %+v = %+v, %v, want %+v", q, e.Results, err, want)
+		}
+		e.Close()
 	}
 }
 

@@ -26,9 +26,8 @@ const (
 
 	nodeWordBytes = 48 // 64 consecutive nodes in one part of the week
 
-	voterBytes   = 100 // a node with a vote, without its sketch
-	partialBytes = 250 // a Partial without its sketch
-	rankedBytes  = 200 // a node in the ranking of outliers, without its sketch
+	partialBytes      = 250 // a Partial without its sketch
+	comparedNodeBytes = 240 // a node with a vote or in the ranking of outliers, without its sketch
 )
 
 // Expect declares the memory for a number of results, and for the rows that they are merged from.

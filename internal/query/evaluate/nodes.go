@@ -3,12 +3,14 @@ package evaluate
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"math"
 	"math/big"
 	"slices"
 	"sync/atomic"
 	"unsafe"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
@@ -16,139 +18,196 @@ import (
 
 // Votes and outliers compare nodes with each other, so they hold the sketches of all nodes at once.
 const (
-	// maxVoteBins limits the total bins of the nodes' sketches for one weighted result. At 16 bytes
-	// per bin that is 128 MiB, or 40,000 nodes of 200 bins.
-	maxVoteBins = 1 << 23
+	// maxNodeSketchBytes limits the total size of the encoded sketches of one window. It allows a
+	// million nodes with a few values each, or 100,000 with a value a second for a month.
+	maxNodeSketchBytes = 128 << 20
+
+	// decodedVoteBytes is the memory in which votes keep sketches decoded, before they encode the rest. A larger value
+	// needs more memory. A smaller one slows down graphs, ties and histograms, which read each sketch many times.
+	decodedVoteBytes = 160 << 20
 
 	// MaxVoteQuantiles limits the number of nodes times the number of quantiles for one weighted
 	// result. In the worst case, where each quantile is a tie between nodes with coprime counts, this
-	// takes 12 s of CPU and cannot be interrupted; see TestMixture_ManyDenominators.
+	// takes 12 s of CPU; see TestMixture_ManyDenominators.
 	MaxVoteQuantiles = 1 << 22
-
-	// maxOutlierBytes limits the total size of the encoded sketches of an outlier query. It allows a
-	// million nodes with a few values each, or 400,000 with a thousand.
-	maxOutlierBytes = 128 << 20
 )
 
-// nodeMerger merges the rows of each node in one window at a time.
-type nodeMerger struct {
-	merger *merger
-	nodes  []string
-	open   []part // for each node, the rows since the last boundary
+// nodeSketches merges the rows of each node in one window, and holds the results.
+type nodeSketches struct {
+	merger     *merger
+	nodes      []string // of the current scan
+	open       []part   // for each of them, the rows since the last boundary
+	isNewBatch bool     // no boundary has followed SetNodes
+
+	// These describe the nodes with values so far.
+	ids  []string
+	held []nodeSketch
+
+	maxDecodedBytes            int64
+	decodedBytes, encodedBytes atomic.Int64
+	scratch                    sketch.Sketch // the result of sketchAt
 }
 
-func newNodeMerger(m *merger, nodes []string) nodeMerger {
-	return nodeMerger{m, nodes, make([]part, len(nodes))}
+// nodeSketch has either form of a sketch.
+type nodeSketch struct {
+	count   uint64
+	decoded *sketch.Sketch
+	encoded []byte
+}
+
+// SetNodes prepares for a scan of further nodes.
+func (n *nodeSketches) SetNodes(nodes []string) {
+	n.nodes, n.open = nodes, make([]part, len(nodes))
+	n.isNewBatch = true
 }
 
 // Add implements Sink.
-func (n nodeMerger) Add(node int, row Row) error {
+func (n *nodeSketches) Add(node int, row Row) error {
 	if rows, err := n.merger.add(&n.open[node], row); err != nil || rows < n.merger.batching.NodeRows {
 		return err
 	}
 	return n.merger.emptyBuffer(n.open)
 }
 
-// mergeNodes ends the window. It returns the nodes that have values, and the copy that keep has made
-// of the sketch of each. It calls keep from several goroutines.
-func mergeNodes[S *sketch.Sketch | []byte](n nodeMerger, keep func(*sketch.Accumulator) (S, error)) (ids []string, kept []S, err error) {
+// End implements Sink. It adds the nodes of the current scan that have values.
+func (n *nodeSketches) End(Boundary) error {
+	n.isNewBatch = false
+
 	var parts []part
 	for i := range n.open {
 		if n.open[i].hasValues() {
-			ids, parts = append(ids, n.nodes[i]), append(parts, n.open[i])
+			n.ids, parts = append(n.ids, n.nodes[i]), append(parts, n.open[i])
 			n.open[i] = part{}
 		}
 	}
-	kept = make([]S, len(parts))
-	err = n.merger.mergeEach(parts, (*part).hasValues, func(i int, acc *sketch.Accumulator) (err error) {
-		kept[i], err = keep(acc)
-		return err
+
+	first := len(n.held)
+	n.held = append(n.held, make([]nodeSketch, len(parts))...)
+	err := n.merger.mergeEach(parts, (*part).hasValues, func(i int, acc *sketch.Accumulator) error {
+		return n.hold(&n.held[first+i], acc)
 	})
-	return ids, kept, cmp.Or(err, n.merger.emptyBuffer(nil))
+	return cmp.Or(err, n.merger.emptyBuffer(nil))
 }
 
-// votes is the Evaluation of a query that weights nodes.
-type votes struct {
-	nodeMerger
+// hold copies a node's merged values to s. It may be called from several goroutines.
+func (n *nodeSketches) hold(s *nodeSketch, acc *sketch.Accumulator) error {
+	s.count = acc.Count()
+	if n.decodedBytes.Load() < n.maxDecodedBytes {
+		s.decoded = acc.Sketch()
+		n.decodedBytes.Add(int64(sizeOf(s.decoded)))
+	} else {
+		var buf [512]byte
+		encoded, _ := acc.AppendBinary(buf[:0]) // never fails
+		s.encoded = bytes.Clone(encoded)
+		if n.encodedBytes.Add(int64(len(encoded))) > maxNodeSketchBytes {
+			return &window.InputError{
+				Field: "nodes", Reason: window.ReasonTooMany, Limit: fmt.Sprint(maxNodeSketchBytes),
+				Message: fmt.Sprintf("the sketches of all nodes take more than %d MiB: "+
+					"select some of the nodes by a pattern, or ask for a shorter window", maxNodeSketchBytes>>20),
+			}
+		}
+	}
+	return n.merger.memory.Need(querymem.Sketches, 1, len(n.ids)*comparedNodeBytes+int(n.decodedBytes.Load()+n.encodedBytes.Load()))
+}
+
+// sketchAt returns the sketch of n.ids[i], which is valid until the next call. Callers must defer
+// recoverReadFailure.
+func (n *nodeSketches) sketchAt(i int) *sketch.Sketch {
+	if n.held[i].decoded != nil {
+		return n.held[i].decoded
+	}
+	if err := n.scratch.UnmarshalTrusted(n.held[i].encoded); err != nil {
+		panic(readFailure{err})
+	}
+	return &n.scratch
+}
+
+// readFailure carries an error out of a mixture or an ensemble, which cannot fail.
+type readFailure struct{ error }
+
+func recoverReadFailure(err *error) {
+	if p := recover(); p != nil {
+		failure, ok := p.(readFailure)
+		if !ok {
+			panic(p)
+		}
+		*err = failure.error
+	}
+}
+
+// Votes is the Evaluation of a query that weights nodes.
+type Votes struct {
+	nodeSketches
 	evaluator *Evaluator
 	labels    []window.Label
-	bins      atomic.Int64    // in the sketches of the current window
-	mixture   *sketch.Mixture // of the result, if the query has no steps
+	span      window.Span // of the held sketches
 }
 
-// End implements Sink.
-func (v *votes) End(b Boundary) error {
-	defer v.bins.Store(0)
+// StartVotes is like Start for a query that weights nodes, but leaves the nodes to SetNodes. If there is only one
+// window, they may be scanned in batches, which bounds the memory for unfinished merges.
+func (e *Evaluator) StartVotes(labels []window.Label) *Votes {
+	return &Votes{nodeSketches: nodeSketches{merger: e.merger, maxDecodedBytes: decodedVoteBytes}, evaluator: e, labels: labels}
+}
 
-	var sizeBytes atomic.Int64
-	ids, sketches, err := mergeNodes(v.nodeMerger, func(acc *sketch.Accumulator) (*sketch.Sketch, error) {
-		s := acc.Sketch()
-		if v.bins.Add(int64(s.NumBins())) > maxVoteBins {
-			return nil, LimitError("nodes", maxVoteBins, "bins in the sketches of its nodes")
+// End implements Sink. It weighs the previous window, because the current one may get further nodes.
+func (v *Votes) End(b Boundary) error {
+	if !v.isNewBatch {
+		if err := v.Finish(nil); err != nil {
+			return err
 		}
+	}
+	v.span = b.Window
+	return v.nodeSketches.End(b)
+}
 
-		size := voterBytes + sizeOf(s) + s.NumBins()*binBytes // the mixture copies the bins
-		return s, v.merger.memory.Need(querymem.Sketches, 1, int(sizeBytes.Add(int64(size))))
-	})
-	if err != nil || len(ids) == 0 {
-		return err
-	}
+// Finish implements Evaluation. It computes the result of the held sketches, and drops them.
+func (v *Votes) Finish(missing *window.Completeness) (err error) {
+	defer func() {
+		v.ids, v.held = nil, nil
+		v.decodedBytes.Store(0)
+		v.encodedBytes.Store(0)
+	}()
+	defer recoverReadFailure(&err)
+
 	e := v.evaluator
-	if e.partials != nil {
-		return v.exportNodes(b, ids, sketches)
-	}
-	if err := cmp.Or(e.checkRoomFor(1, "step"), e.growResults(1), v.merger.source.Aborted()); err != nil {
-		return err
-	}
-	if len(ids)*len(e.query.Quantiles) > MaxVoteQuantiles {
+	switch {
+	case len(v.ids) == 0:
+		return nil
+	case e.partials != nil:
+		return v.exportNodes()
+	case len(v.ids)*len(e.query.Quantiles) > MaxVoteQuantiles:
 		return LimitError("quantiles", MaxVoteQuantiles, "quantiles times nodes that are weighed")
 	}
-	r := window.Result{Labels: v.labels, Node: window.AllNodes, Span: b.Window}
-	mixture := e.query.Weigh(&r, v.merger.precision, ids, sketches)
-	if !e.query.HasSteps() {
-		v.mixture = mixture
+	if err := cmp.Or(e.checkRoomFor(1, "step"), e.growResults(1)); err != nil {
+		return err
+	}
+
+	// A mixture may read all sketches many times for each quantile.
+	reads := 0
+	sketchAt := func(i int) *sketch.Sketch {
+		if reads++; reads%abortCheckInterval == 1 {
+			if err := v.merger.source.Aborted(); err != nil {
+				panic(readFailure{err})
+			}
+		}
+		return v.sketchAt(i)
+	}
+
+	r := window.Result{Labels: v.labels, Node: window.AllNodes, Span: v.span}
+	counts := lists.Map(v.held, func(s nodeSketch) uint64 { return s.count })
+	mixture := e.query.WeighEach(&r, v.merger.precision, v.ids, counts, sketchAt)
+	if missing != nil && !e.query.HasSteps() {
+		missing.BoundVotes(mixture)
 	}
 	e.Results = append(e.Results, r)
 	return nil
 }
 
-// Finish implements Evaluation.
-func (v *votes) Finish(missing *window.Completeness) error {
-	if missing != nil && v.mixture != nil {
-		missing.BoundVotes(v.mixture)
-	}
-	return nil
-}
-
 // Outliers collects one encoded sketch per node, and ranks the nodes. It is a Sink for one window.
-type Outliers struct {
-	nodeMerger
-	ids       []string
-	sketches  [][]byte
-	sizeBytes atomic.Int64
-}
+type Outliers struct{ nodeSketches }
 
 // NewOutliers returns an empty collection.
-func (e *Evaluator) NewOutliers() *Outliers {
-	return &Outliers{nodeMerger: newNodeMerger(e.merger, nil)}
-}
-
-// SetNodes prepares for a scan of further nodes.
-func (o *Outliers) SetNodes(nodes []string) { o.nodeMerger = newNodeMerger(o.merger, nodes) }
-
-// End implements Sink.
-func (o *Outliers) End(Boundary) error {
-	ids, sketches, err := mergeNodes(o.nodeMerger, func(acc *sketch.Accumulator) ([]byte, error) {
-		var buf [512]byte
-		encoded, err := acc.AppendBinary(buf[:0])
-		if o.sizeBytes.Add(int64(len(encoded))) > maxOutlierBytes {
-			return nil, LimitError("nodes", maxOutlierBytes, "bytes in the sketches of its nodes")
-		}
-		return bytes.Clone(encoded), err
-	})
-	o.ids, o.sketches = append(o.ids, ids...), append(o.sketches, sketches...)
-	return cmp.Or(err, o.merger.memory.Need(querymem.Sketches, 1, len(o.ids)*rankedBytes+int(o.sizeBytes.Load())))
-}
+func (e *Evaluator) NewOutliers() *Outliers { return &Outliers{nodeSketches{merger: e.merger}} }
 
 // Ranking is a window.Outliers whose list needs no contiguous memory; see ResultsPerPart. Outliers.List is empty.
 type Ranking struct {
@@ -167,16 +226,13 @@ func (r Ranking) WithList() window.Outliers {
 
 // Rank orders the collected nodes with window.RankOutliers. It needs neither the rows nor an
 // open Evaluator. The ranking gets the metadata of an answer, and the units of the nodes.
-func (o *Outliers) Rank(q window.OutliersQuery, a window.Answer, units []string) (Ranking, error) {
+func (o *Outliers) Rank(q window.OutliersQuery, a window.Answer, units []string) (_ Ranking, err error) {
+	defer recoverReadFailure(&err)
+
 	if err := o.merger.memory.Need(querymem.Results, min(q.Top, len(o.ids)), int(unsafe.Sizeof(window.Outlier{}))); err != nil {
 		return Ranking{}, err
 	}
-	var err error
-	decoded := new(sketch.Sketch)
-	ensemble := sketch.EnsembleOf(o.merger.precision, len(o.sketches), func(i int) *sketch.Sketch {
-		err = cmp.Or(err, decoded.UnmarshalBinary(o.sketches[i]))
-		return decoded
-	})
+	ensemble := sketch.EnsembleOf(o.merger.precision, len(o.ids), o.sketchAt)
 
 	var r Ranking
 	r.Outliers, r.Ranked = window.RankOutliers(q, o.ids, ensemble)
@@ -193,7 +249,7 @@ func (o *Outliers) Rank(q window.OutliersQuery, a window.Answer, units []string)
 	if r.Nodes > 0 {
 		r.AllUnits = units
 	}
-	return r, err
+	return r, nil
 }
 
 // ScaleCount returns count times a positive fraction, rounded up and capped at MaxInt64. It serves to

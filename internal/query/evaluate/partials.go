@@ -93,11 +93,11 @@ func (e *Evaluator) FlushPartials() error {
 }
 
 // exportNodes ends a window of an evaluation that weights nodes.
-func (v *votes) exportNodes(b Boundary, ids []string, sketches []*sketch.Sketch) error {
+func (v *Votes) exportNodes() error {
 	acc := v.merger.workers[0].acc
-	for i, s := range sketches {
-		acc.Merge(s)
-		err := v.evaluator.collectPartial(Partial{Labels: v.labels, Node: ids[i], Span: b.Window, Count: s.Count(), Nodes: 1}, acc)
+	for i, id := range v.ids {
+		acc.Merge(v.sketchAt(i))
+		err := v.evaluator.collectPartial(Partial{Labels: v.labels, Node: id, Span: v.span, Count: acc.Count(), Nodes: 1}, acc)
 		acc.Reset(v.merger.precision)
 		if err != nil {
 			return err
