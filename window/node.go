@@ -26,7 +26,7 @@ func CheckNode(id string) error {
 		return inputErrorf("node", ReasonBadNode, `"*" stands for all nodes, and cannot be a node ID`)
 	}
 	for _, r := range id {
-		if !unicode.IsPrint(r) {
+		if (r < ' ' || r > '~') && !unicode.IsPrint(r) {
 			return inputErrorf("node", ReasonBadNode, "%U is not printable", r)
 		}
 	}

@@ -28,6 +28,9 @@ const (
 
 	// maxKeyPathBytes limits the length of the path of a nested key, such as data.tags.status.
 	maxKeyPathBytes = 256
+
+	// maxJSONDepth is the nesting limit of encoding/json.
+	maxJSONDepth = 10_000
 )
 
 // walkObject calls visit for each key of a valid JSON object. If the key's value is an object and
@@ -47,9 +50,12 @@ func parseObject(line string) (gjson.Result, error) {
 		return gjson.Result{}, errors.New("JSON line is not valid UTF-8: see --encoding")
 	}
 	line = strings.TrimPrefix(line, "\ufeff")
-	// Validate with encoding/json, because gjson has no nesting limit and no error messages.
-	if !json.Valid([]byte(line)) {
-		return gjson.Result{}, fmt.Errorf("line is not a JSON object: %w", json.Unmarshal([]byte(line), &struct{}{}))
+
+	// gjson is three times as fast, but has no nesting limit and no error messages.
+	if len(line) > maxJSONDepth || !gjson.Valid(line) {
+		if err := json.Unmarshal([]byte(line), new(json.RawMessage)); err != nil {
+			return gjson.Result{}, fmt.Errorf("line is not a JSON object: %w", err)
+		}
 	}
 	object := gjson.Parse(line)
 	if !object.IsObject() {

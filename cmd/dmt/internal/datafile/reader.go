@@ -28,7 +28,6 @@ type Reader struct {
 	keyValueReader    *keyValueCellReader // likewise for lines with key=value
 	filter            *rowFilter
 	labeller          *rowLabeller
-	nodeNameByCell    map[string]string // cache of validated node names, keyed by cell text
 	// rows of the current line that Read has yet to return; a line yields several rows if the file
 	// has one column per node
 	pendingRows []Row
@@ -40,6 +39,10 @@ type Reader struct {
 	headerOfLastRejectedRow string
 	unknownUnits            []string
 
+	// These are those of the last valid time since the header, which may state a zone or a unit.
+	lastTimeText string
+	lastUnix     int64
+
 	linesWithoutValueKey int
 	zeroCountRows        int
 	counts               countWatcher
@@ -48,7 +51,7 @@ type Reader struct {
 // Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
 // written to progress.
 func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
-	r := &Reader{format: f.format, firstHeaderOfFile: newFirstHeaderInfo(f.format.columnLayout), headerOfLastRejectedRow: f.format.headerText, nodeNameByCell: map[string]string{}}
+	r := &Reader{format: f.format, firstHeaderOfFile: newFirstHeaderInfo(f.format.columnLayout), headerOfLastRejectedRow: f.format.headerText}
 	r.format.timeParser.seenFormats = slices.Clone(f.format.timeParser.seenFormats)
 	if r.filter, r.labeller, err = r.format.newRowProcessors(); err != nil {
 		return nil, err
@@ -147,6 +150,9 @@ func (r *Reader) readRow() (Row, error) {
 		}
 		if isSeparatorLine(r.splitter.text) {
 			continue
+		}
+		if r.isAfterHeader {
+			r.lastTimeText = ""
 		}
 		if r.isAfterHeader && !r.isCommentLine() {
 			r.isAfterHeader = false
@@ -260,7 +266,7 @@ func (r *Reader) parseRow() (row Row, err error) {
 	}
 	row.Line, row.Unix = r.splitter.lineNumber, f.options.At.Unix()
 	if f.timeColumn >= 0 {
-		row.Unix, err = f.timeParser.parseTime(f.timeText(cells))
+		row.Unix, err = r.parseTime(f.timeText(cells))
 	} else if f.valueColumn >= 0 && r.jsonReader == nil && classifyCell(cells[f.valueColumn]) == kindText {
 		err = fmt.Errorf("value %.40q is not a finite decimal number", cells[f.valueColumn])
 	}
@@ -311,10 +317,23 @@ func (r *Reader) parseRow() (row Row, err error) {
 	return row, err
 }
 
+// parseTime parses a time once for the adjacent rows that share it.
+func (r *Reader) parseTime(text string) (int64, error) {
+	if text != "" && text == r.lastTimeText {
+		return r.lastUnix, nil
+	}
+
+	unix, err := r.format.timeParser.parseTime(text)
+	if err == nil {
+		r.lastTimeText, r.lastUnix = text, unix
+	}
+	return unix, err
+}
+
 func (r *Reader) parseNode(cells []string) (string, error) {
 	f := &r.format
 	if f.nodeColumn < 0 {
-		return r.cachedNodeName(f.options.Node)
+		return normaliseNodeName(f.options.Node)
 	}
 	cell := cells[f.nodeColumn]
 	if r.jsonReader != nil && strings.HasPrefix(cell, "{") && json.Valid([]byte(cell)) {
@@ -327,24 +346,7 @@ func (r *Reader) parseNode(cells []string) (string, error) {
 	if r.splitter.readsQuotesAsPlainText && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
 		return "", fmt.Errorf("node %.40q has a stray quote", cell)
 	}
-	return r.cachedNodeName(cell)
-}
-
-// maxCachedNodes limits the size of the Reader's cache of node names.
-const maxCachedNodes = 10_000
-
-// cachedNodeName validates and normalises a node name, and caches the result. Node names repeat,
-// and validating each row's name would take a tenth of the load time.
-func (r *Reader) cachedNodeName(cell string) (string, error) {
-	if node, ok := r.nodeNameByCell[cell]; ok {
-		return node, nil
-	}
-	node, err := normaliseNodeName(cell)
-	if err == nil && len(r.nodeNameByCell) < maxCachedNodes && len(cell) <= window.MaxNodeBytes {
-		// clone, so that the cache does not keep a long line in memory
-		r.nodeNameByCell[strings.Clone(cell)] = strings.Clone(node)
-	}
-	return node, err
+	return normaliseNodeName(cell)
 }
 
 // findNumberSplitAtComma detects a number such as 1,5 that was wrongly split into two cells. It
@@ -381,7 +383,7 @@ func (r *Reader) parseRowWithColumnPerNode(row Row, cells []string) (err error) 
 		if node == "" || isMissingValue(cell) {
 			continue
 		}
-		if row.Node, err = r.cachedNodeName(node); err == nil {
+		if row.Node, err = normaliseNodeName(node); err == nil {
 			row.Value, err = r.format.numberParser.parseValue(cell, r.format.unitConversionByColumn[i])
 		}
 		if err != nil {

@@ -71,8 +71,10 @@ func (p *timeParser) parseAnyFormat(s string) (int64, error) {
 		if err != nil && classifyCell(s) == kindNumber {
 			return 0, fmt.Errorf("time %.40q was rounded, perhaps by a spreadsheet: show the column as whole numbers there, and save it again", s)
 		}
-		if _, relative := parseElapsed(s); relative && !p.sampleHasUnambiguousTime {
-			return 0, ambiguousFormatErrorf("time %.40q has no date: if the times are offsets, give their start with --at TIME", s)
+		if !p.sampleHasUnambiguousTime {
+			if _, isRelative := parseElapsed(s); isRelative {
+				return 0, ambiguousFormatErrorf("time %.40q has no date: if the times are offsets, give their start with --at TIME", s)
+			}
 		}
 		if err != nil {
 			return 0, fmt.Errorf("time %.40q: %w", s, err)

@@ -2,6 +2,7 @@ package datafile
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -152,6 +153,17 @@ func TestParseTime_BlamesAnInvalidClock(t *testing.T) {
 		p := timeParser{format: "ymd", loc: time.UTC}
 		if unix, err := p.parseTime(text); err == nil || !strings.Contains(err.Error(), "not a valid time of day") {
 			t.Errorf("parseTime(%q) = %d, %v; want an error about the time of day", text, unix, err)
+		}
+	}
+}
+
+func TestRead_SameTimeTextUnderAnotherHeader(t *testing.T) {
+	const row = "2026-11-23 10:00,a,1\n"
+	for _, comment := range []string{"", "# moved\n"} {
+		text := "Time (UTC),host,value\n" + row + row + "Time (UTC+1),host,value\n" + comment + row
+		got, _, err := readAll(strings.NewReader(text), Options{})
+		if want := []string{"1795428000 a 1", "1795428000 a 1", "1795424400 a 1"}; err != nil || !slices.Equal(got, want) {
+			t.Errorf("rows of %q = %q, %v; want %q", text, got, err, want)
 		}
 	}
 }

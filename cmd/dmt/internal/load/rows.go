@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"hash"
 	"math"
+	"strings"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -83,7 +84,11 @@ func (n *rowNames) convert(parsed *datafile.Row) row {
 	}
 
 	r.metric = n.lastMetric
-	r.node = intern(&n.nodes, n.lastNodes, parsed.Node, nodeKey{n.lastName, parsed.Node})
+	var isKnown bool
+	if r.node, isKnown = n.lastNodes[parsed.Node]; !isKnown {
+		node := strings.Clone(parsed.Node) // it is a part of the whole line
+		r.node = intern(&n.nodes, n.lastNodes, node, nodeKey{n.lastName, node})
+	}
 	return r
 }
 

@@ -218,9 +218,11 @@ func (l *loader) scanFile(ctx context.Context, f *loadFile) (form string, warnin
 	return "", nil, ctx.Err()
 }
 
-// hashLine returns the hash of the row that was just read. The lines of two columns differ.
-func (f *loadFile) hashLine(rows *datafile.Reader) uint64 {
-	return xxhash.Sum64String(rows.Text()) ^ uint64(f.ValueColumn())
+// convertLine converts the row that was just read, with the hash of its line. The lines of two columns differ.
+func (f *loadFile) convertLine(parsed *datafile.Row, rows *datafile.Reader) row {
+	r := f.convert(parsed)
+	r.lineHash = xxhash.Sum64String(rows.Text()) ^ uint64(f.ValueColumn())
+	return r
 }
 
 // parseAgain returns the valid rows of a file that has been scanned.
@@ -247,9 +249,7 @@ func (l *loader) parseAgain(f *loadFile) iter.Seq2[*row, error] {
 			}
 
 			parsed.Node = l.knownNodes.chooseNode(&parsed)
-			r := f.convert(&parsed)
-			r.lineHash = f.hashLine(rows)
-			if !yield(&r, nil) {
+			if !yield(new(f.convertLine(&parsed, rows)), nil) {
 				return
 			}
 		}
@@ -296,8 +296,7 @@ func (s *fileScan) addValid(ctx context.Context, parsed *datafile.Row, rows *dat
 		return fmt.Errorf("line %d: refused values are joined with other lines: load each file that dmt load has saved on its own", parsed.Line)
 	}
 
-	r := s.convert(parsed)
-	r.lineHash = s.hashLine(rows)
+	r := s.convertLine(parsed, rows)
 	s.firstLineHash = cmp.Or(s.firstLineHash, r.lineHash)
 	s.lineHashSum += r.lineHash
 	if s.rowCount > 0 && rows.Unterminated() {
