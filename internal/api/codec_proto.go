@@ -135,19 +135,3 @@ func countFieldElements(f protoreflect.FieldDescriptor, typ protowire.Type, valu
 	}
 	return elements
 }
-
-// hasRepeatedFields reports whether messages of type d can contain a list at any depth. The search
-// terminates because no message of the API is recursive. The recursive google.protobuf.Value
-// appears only in responses, and is not searched.
-func hasRepeatedFields(d protoreflect.MessageDescriptor) bool {
-	if d.ParentFile().Package() != "dmt.v1" || d.Fields().Len() > maxMessageFields {
-		return false
-	}
-	for i := range d.Fields().Len() {
-		f := d.Fields().Get(i)
-		if f.IsList() || f.IsMap() || f.Message() != nil && hasRepeatedFields(f.Message()) {
-			return true
-		}
-	}
-	return false
-}
