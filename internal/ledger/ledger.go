@@ -7,8 +7,6 @@ import (
 	"math"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
@@ -99,11 +97,11 @@ func Complete(c, common *dmtv1.Cover) *dmtv1.Cover {
 		}
 	}
 
-	whole := new(dmtv1.Cover)
-	proto.Merge(whole, common)
-	whole.From, whole.To = c.GetFrom(), c.GetTo()
-	whole.First, whole.Last = c.GetFirst(), c.GetLast()
-	return whole
+	return &dmtv1.Cover{
+		From: c.GetFrom(), To: c.GetTo(), First: c.GetFirst(), Last: c.GetLast(),
+		Source: common.GetSource(), File: common.GetFile(), FileFrom: common.GetFileFrom(), FileTo: common.GetFileTo(),
+		Serial: common.GetSerial(), SerialsBefore: common.GetSerialsBefore(), Labels: common.GetLabels(), LabelNames: common.GetLabelNames(),
+	}
 }
 
 // Add appends a cover to those of a node, and joins them down to the share of a load with nodeCount nodes.
@@ -118,7 +116,8 @@ func Add(covers []*dmtv1.Cover, c *dmtv1.Cover, nodeCount int) []*dmtv1.Cover {
 		covers = slices.Delete(covers, grown, grown+1)
 	}
 
-	var alike, rest []*dmtv1.Cover
+	var rest []*dmtv1.Cover
+	alike := make([]*dmtv1.Cover, 0, len(covers)+1)
 	for _, old := range covers {
 		if isAlike(old, c) {
 			alike = append(alike, old)
@@ -138,7 +137,7 @@ func Add(covers []*dmtv1.Cover, c *dmtv1.Cover, nodeCount int) []*dmtv1.Cover {
 		alike = slices.Concat(joinClosest(older, gapFactor*limit-sparedCovers, math.MaxInt64), alike[spared:])
 	}
 
-	covers = append(rest, alike...)
+	covers = slices.Insert(alike, 0, rest...)
 	for len(covers) > maxCovers {
 		covers = slices.Replace(covers, 0, 2, join(covers[0], covers[1]))
 	}

@@ -106,9 +106,7 @@ func (s *Service) Read(ctx context.Context, req *dmtv1.ReadLoadsRequest) (*dmtv1
 	}
 
 	res := &dmtv1.ReadLoadsResponse{ClockMs: s.node.Now().UnixMilli()}
-	for range req.GetNodes() {
-		res.Nodes = append(res.Nodes, new(dmtv1.NodeCovers))
-	}
+	res.Nodes = lists.Map(req.GetNodes(), func(string) *dmtv1.NodeCovers { return new(dmtv1.NodeCovers) })
 	if !req.GetIgnoreLedger() {
 		if err := s.readLedger(ctx, req, span, res); err != nil {
 			return nil, err
@@ -169,8 +167,12 @@ func (s *Service) readLedger(ctx context.Context, req *dmtv1.ReadLoadsRequest, s
 
 // parseCovers decodes the record of a node. It drops unknown fields, with which a caller could fill that for good.
 func parseCovers(value []byte) ([]*dmtv1.Cover, error) {
+	if len(value) == 0 {
+		return nil, nil
+	}
+
 	var coverage dmtv1.Coverage
-	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(value[min(1, len(value)):], &coverage); err != nil {
+	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(value[1:], &coverage); err != nil {
 		return nil, fmt.Errorf("decode the covers of a node: %w", err)
 	}
 	return coverage.GetCovers(), nil
