@@ -9,17 +9,12 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/distributed-median-tracker/dmt/client/internal/record"
 	"github.com/distributed-median-tracker/dmt/internal/api"
 	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/window"
 	"github.com/distributed-median-tracker/dmt/window/sketch"
 )
-
-// loadSketchWeight is the number of values as which an input sketch counts towards a chunk. Like
-// clienthook.LoadChunkValues, it must not change: a resumed load could duplicate or skip values.
-const loadSketchWeight = 20
 
 // LoadOptions configure a Load. The zero value suits most uses.
 type LoadOptions struct {
@@ -74,19 +69,12 @@ type Load struct {
 	precision      int // the cluster's sketch precision
 	baseWidth      window.Width
 	clusterClockMs int64
-	chunkValues    int // each chunk of the input is sent as one or more batches
+	maxChunkValues int // see loadChunk
 	// an earlier run sent the batches up to this sequence number
 	resumeAfterSeq uint64
 	onlyChecks     bool // see clienthook.PinLoad
 
-	chunkStartPosition uint64 // position in the input at which the current chunk of unsent input begins
-	entryIndexByRow    map[loadRowKey]uint32
-	// sketches built from the unsent input, one per metric, node and bucket, in order of creation
-	chunkEntries []loadEntry
-	// element i is the index in chunkEntries of the sketch that received the ith unsent input item
-	entryIndexByInput []uint32
-	// size of the unsent input; a value counts as 1, and a sketch as loadSketchWeight
-	chunkSize int
+	chunk loadChunk
 
 	lastSeq         uint64
 	batchesInFlight []*loadBatch // batches being sent, oldest first
@@ -97,21 +85,13 @@ type Load struct {
 	nextWaitReportAt time.Time // earliest time of the next call of LoadOptions.OnWait
 }
 
-type loadRowKey struct {
-	metric, node string
-	start, width int64
-}
-
-type loadEntry struct {
-	record.Entry
-	mergedValues sketch.Sketch
-}
-
 // loadBatch is a batch of a Load. It is in flight until done is closed.
 type loadBatch struct {
-	message             *dmtv1.Batch
-	inputIndexesByEntry [][]uint64 // for each entry of the batch, the positions of its values in the input
-	valueCounts         []uint64   // number of values in each entry of the batch
+	message     *dmtv1.Batch
+	valueCounts []uint64 // number of values in each entry of the batch
+	lastInputs  []int32  // for each entry, the index of its last input in inputs
+	inputs      inputChain
+
 	// an earlier run sent the batch; it is sent again only to learn whether it had rejections
 	isRecheck bool
 
@@ -145,8 +125,8 @@ func (c *Client) Load(ctx context.Context, id [16]byte, o LoadOptions) (*Load, e
 	}
 	l := &Load{
 		client: c, options: o, producerID: id, clusterID: st.ClusterID, precision: st.Precision,
-		baseWidth: window.Width(width / time.Second), clusterClockMs: st.Clock.UnixMilli(), chunkValues: clienthook.LoadChunkValues,
-		entryIndexByRow: make(map[loadRowKey]uint32), stats: LoadStats{Refused: make(map[string]uint64)},
+		baseWidth: window.Width(width / time.Second), clusterClockMs: st.Clock.UnixMilli(), maxChunkValues: clienthook.LoadChunkValues,
+		stats: LoadStats{Refused: make(map[string]uint64)},
 	}
 	l.watchdog = newLoadWatchdog(cmp.Or(o.Timeout, callTimeout))
 	l.resumeAfterSeq, err = l.fetchProcessedSeq(ctx)
@@ -186,17 +166,16 @@ func (l *Load) Add(ctx context.Context, metric, node string, at time.Time, v flo
 }
 
 func (l *Load) add(ctx context.Context, metric, node string, at time.Time, v sketch.Number) error {
-	i, err := l.entryIndex(loadRowKey{metric: metric, node: node, start: at.Unix()})
+	e, err := l.findEntry(ctx, loadRowKey{metric: metric, node: node, start: at.Unix()})
 	if err != nil {
 		return err
 	}
-	s := &l.chunkEntries[i].mergedValues
-	if n, whole := v.Int64(); whole {
-		s.AddInt(n)
-	} else if err := s.Add(v.Float64()); err != nil {
-		return err
+
+	l.chunk.addValue(e, v)
+	if l.chunk.size < l.maxChunkValues {
+		return nil
 	}
-	return l.recordAddedInput(ctx, i, 1)
+	return l.sendChunk(ctx)
 }
 
 // AddSketch adds all values of s, which were measured in [at, at+width). It blocks and fails in the
@@ -211,58 +190,39 @@ func (l *Load) AddSketch(ctx context.Context, metric, node string, at time.Time,
 	if row.width <= int64(l.baseWidth) {
 		row.width = 0
 	}
-	i, err := l.entryIndex(row)
+	e, err := l.findEntry(ctx, row)
 	if err != nil {
 		return err
 	}
-	e := &l.chunkEntries[i]
-	if exceedsMaxCount(s.Count(), e.mergedValues.Count()) {
+	if exceedsMaxCount(s.Count(), e.count) {
 		return maxCountError(s.Count())
 	}
-	// Merge keeps the lower of two precisions. To keep s from lowering the result's, merge a
-	// shallow copy of s that has the maximum precision.
-	fine := *s
-	fine.Refine(sketch.MaxPrecision)
-	e.mergedValues.Merge(&fine)
-	return l.recordAddedInput(ctx, i, loadSketchWeight)
-}
 
-// entryIndex returns the index in l.chunkEntries of the sketch for a series and bucket, and creates
-// the sketch if necessary. row.start may be any time within the bucket.
-func (l *Load) entryIndex(row loadRowKey) (uint32, error) {
-	if l.err != nil {
-		return 0, l.err
-	}
-	at := row.start
-	row.start = l.baseWidth.Floor(at)
-	i, ok := l.entryIndexByRow[row]
-	if ok {
-		return i, nil
-	}
-	m, err := window.ParseMetric(row.metric)
-	if err == nil {
-		err = window.CheckNode(row.node)
-	}
-	if err != nil {
-		return 0, newRefusedError(err, "")
-	}
-	if at < window.MinTime || at >= window.MaxTime {
-		return 0, &RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is outside the years 1 to 9999", time.Unix(at, 0))}
-	}
-	i = uint32(len(l.chunkEntries))
-	l.entryIndexByRow[row] = i
-	l.chunkEntries = append(l.chunkEntries, loadEntry{Entry: record.Entry{Metric: string(m), Node: row.node, Start: row.start, Width: row.width}})
-	return i, nil
-}
-
-// recordAddedInput is called after each added value or sketch. It remembers which element of
-// chunkEntries received the input, and sends the unsent input once there is enough of it.
-func (l *Load) recordAddedInput(ctx context.Context, entry uint32, size int) error {
-	l.entryIndexByInput = append(l.entryIndexByInput, entry)
-	if l.chunkSize += size; l.chunkSize < l.chunkValues {
+	l.chunk.addSketch(e, s)
+	if l.chunk.size < clienthook.LoadChunkValues {
 		return nil
 	}
 	return l.sendChunk(ctx)
+}
+
+// findEntry returns the entry of l.chunk for a series and bucket, which is valid until the next call. row.start may be any
+// time within the bucket.
+func (l *Load) findEntry(ctx context.Context, row loadRowKey) (*loadEntry, error) {
+	if l.err != nil {
+		return nil, l.err
+	}
+	at := row.start
+	if at < window.MinTime || at >= window.MaxTime {
+		return nil, &RefusedError{Reason: ReasonRange, Field: "time", Message: fmt.Sprintf("%v is outside the years 1 to 9999", time.Unix(at, 0))}
+	}
+
+	row.start = l.baseWidth.Floor(at)
+	if row.start != l.chunk.lastStart && l.chunk.size >= clienthook.LoadChunkValues {
+		if err := l.sendChunk(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return l.chunk.findEntry(row)
 }
 
 // Finish sends the remaining values and waits until the cluster has acknowledged all batches. Call
@@ -283,37 +243,16 @@ func (l *Load) sendChunk(ctx context.Context) error {
 	if l.err = context.Cause(ctx); l.err != nil {
 		return l.awaitBatches(0)
 	}
-	positions := make([][]uint64, len(l.chunkEntries))
-	for i, entry := range l.entryIndexByInput {
-		positions[entry] = append(positions[entry], l.chunkStartPosition+uint64(i))
-	}
-	first, bytes := 0, 0
-	for i := range l.chunkEntries {
-		e := &l.chunkEntries[i]
-		e.mergedValues.Coarsen(l.precision)
-		e.Sketch, _ = e.mergedValues.AppendBinary(nil) // AppendBinary never fails
-		size := len(e.Sketch) + len(e.Metric) + len(e.Node) + 16
-		if i > first && (bytes+size > maxBatchBytes || i-first == maxBatchEntries) {
-			if err := l.sendEntries(ctx, l.chunkEntries[first:i], positions[first:i]); err != nil {
-				return err
-			}
-			first, bytes = i, 0
-		}
-		bytes += size
-	}
-	if first < len(l.chunkEntries) {
-		if err := l.sendEntries(ctx, l.chunkEntries[first:], positions[first:]); err != nil {
+	for b := range l.chunk.batches(l.precision) {
+		if err := l.sendBatch(ctx, b); err != nil {
 			return err
 		}
 	}
-	l.chunkStartPosition += uint64(len(l.entryIndexByInput))
-	clear(l.entryIndexByRow)
-	l.chunkEntries = make([]loadEntry, 0, len(l.chunkEntries)) // batches in flight use the old ones
-	l.entryIndexByInput, l.chunkSize = l.entryIndexByInput[:0], 0
+	l.chunk.beginNext()
 	return nil
 }
 
-func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [][]uint64) error {
+func (l *Load) sendBatch(ctx context.Context, b *loadBatch) error {
 	l.lastSeq++
 	if l.onlyChecks && l.lastSeq > l.resumeAfterSeq {
 		return clienthook.ErrLoadUnfinished
@@ -322,9 +261,7 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 	// The earlier run may have ended without the results of its last seqWindow batches. The cluster
 	// keeps that many results, and repeats them for a duplicate.
 	if l.lastSeq+seqWindow <= l.resumeAfterSeq {
-		for i := range entries {
-			l.stats.Known += entries[i].mergedValues.Count()
-		}
+		l.stats.Known += b.countValues()
 		return nil
 	}
 
@@ -340,15 +277,9 @@ func (l *Load) sendEntries(ctx context.Context, entries []loadEntry, positions [
 		return l.awaitBatches(0)
 	}
 
-	b := &loadBatch{inputIndexesByEntry: positions, valueCounts: make([]uint64, len(entries)), done: make(chan struct{}), message: &dmtv1.Batch{
-		Producer: l.producerID[:], Seq: l.lastSeq, SeenMs: l.clusterClockMs, ClusterId: l.clusterID, Entries: make([]*dmtv1.Entry, len(entries)),
-	}}
-	for i := range entries {
-		e := &entries[i]
-		b.message.Entries[i] = &dmtv1.Entry{Metric: e.Metric, Node: e.Node, Start: e.Start, Sketch: e.Sketch, WidthS: uint32(e.Width)}
-		b.valueCounts[i] = e.mergedValues.Count()
-	}
-
+	b.message.Producer, b.message.Seq = l.producerID[:], l.lastSeq
+	b.message.ClusterId = l.clusterID
+	b.message.SeenMs = l.clusterClockMs
 	if l.lastSeq <= l.resumeAfterSeq {
 		b.isRecheck = true
 		b.message.SeenMs = 0 // if the producer has just expired, the batch must not count as new
@@ -452,10 +383,10 @@ func (l *Load) recordResult(b *loadBatch) {
 
 	refused := make(map[string][]uint64)
 	for _, r := range b.result.GetRefused() {
-		if i := r.GetEntry(); uint64(i) < uint64(len(b.inputIndexesByEntry)) {
-			refused[r.GetReason()] = append(refused[r.GetReason()], b.inputIndexesByEntry[i]...)
+		if i := r.GetEntry(); uint64(i) < uint64(len(b.lastInputs)) {
+			refused[r.GetReason()] = b.inputs.appendPositions(refused[r.GetReason()], b.lastInputs[i])
 			l.stats.Refused[r.GetReason()] += b.valueCounts[i]
-			b.inputIndexesByEntry[i], b.valueCounts[i] = nil, 0
+			b.lastInputs[i], b.valueCounts[i] = noInput, 0
 		}
 	}
 	if l.options.OnRefused != nil {

@@ -69,7 +69,7 @@ func TestLoad_SendsNothingAfterOnRefusedCancels(t *testing.T) {
 // As an int of 32 bits, this index would be negative.
 func TestLoad_IgnoresARefusalOutsideTheBatch(t *testing.T) {
 	var l Load
-	l.recordResult(&loadBatch{valueCounts: []uint64{3}, inputIndexesByEntry: make([][]uint64, 1), result: &dmtv1.BatchResult{
+	l.recordResult(&loadBatch{valueCounts: []uint64{3}, lastInputs: []int32{noInput}, result: &dmtv1.BatchResult{
 		Status: dmtv1.BatchResult_APPLIED, Refused: []*dmtv1.Refusal{{Entry: 1 << 31}},
 	}})
 	if got := l.stats.Counted; got != 3 {

@@ -44,8 +44,9 @@ var CheckClock func(recorder any)
 const LoadChunkValues = 20_000
 
 // PinLoad gives load, a new *client.Load, the settings of its first run. The cluster rejects a batch if it does not know
-// the producer although clockMs is over a week ago. With onlyChecks, the load fails in place of sending a new batch.
-var PinLoad func(load any, clockMs int64, chunkValues int, onlyChecks bool)
+// the producer although clockMs is over a week ago. A chunk may grow to maxChunkValues while its bucket lasts. With
+// onlyChecks, the load fails in place of sending a new batch.
+var PinLoad func(load any, clockMs int64, maxChunkValues int, onlyChecks bool)
 
 // ErrLoadUnfinished is the error of such a load.
 var ErrLoadUnfinished = errors.New("the earlier runs have not sent all batches")
@@ -57,6 +58,9 @@ var AwaitLoad func(load any)
 type Client interface {
 	// Retry implements Hook.Call. It returns the response of the first attempt that succeeds.
 	Retry(ctx context.Context, attempt func(context.Context, RPC) (any, error)) (any, error)
+
+	// CompressFast makes requests up to 8 % larger, and their compression two to three times as fast. Call it before the first.
+	CompressFast()
 
 	Query(context.Context, window.Query, QueryOptions) (window.Answer, error)
 	LabelNames(ctx context.Context, name string, read window.Read) ([]string, error)

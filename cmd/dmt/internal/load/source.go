@@ -12,7 +12,6 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/distributed-median-tracker/dmt/internal/api/clienthook"
 	dmtv1 "github.com/distributed-median-tracker/dmt/internal/api/dmt/v1"
 	"github.com/distributed-median-tracker/dmt/storage"
 )
@@ -219,11 +218,15 @@ func (p *plan) newSegments() (segments []*dmtv1.Segment) {
 	return segments
 }
 
+// maxChunkValues holds ten seconds of 13,000 nodes with a value a second. With fewer, such a file needs several sketches for
+// each node and bucket. With more, a load of many series takes more memory.
+const maxChunkValues = 1 << 17
+
 func (p *plan) newClaim() *dmtv1.Claim {
 	runs := p.send.runs()
-	producer := deriveID(fmt.Sprint("claim ", p.serial, p.send.start, runs), p.file.content)
+	producer := deriveID(fmt.Sprint("claim ", p.serial, p.send.start, runs, maxChunkValues), p.file.content)
 	claim := &dmtv1.Claim{
-		Producer: producer[:], ClockMs: p.clockMs, Serial: p.serial, ChunkValues: clienthook.LoadChunkValues,
+		Producer: producer[:], ClockMs: p.clockMs, Serial: p.serial, ChunkValues: maxChunkValues,
 		Start: uint64(p.send.start), ForgetsFile: p.leavesOut,
 	}
 	if len(runs) <= maxClaimRuns {

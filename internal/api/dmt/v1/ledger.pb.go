@@ -347,7 +347,7 @@ type Claim struct {
 	Producer []byte                 `protobuf:"bytes,1,opt,name=producer,proto3" json:"producer,omitempty"`
 	ClockMs  int64                  `protobuf:"varint,2,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
 	Serial   int64                  `protobuf:"varint,3,opt,name=serial,proto3" json:"serial,omitempty"`
-	// The number of values in a chunk of client.Load, on which the batches depend.
+	// The most values in a chunk of client.Load, on which the batches depend.
 	ChunkValues uint32 `protobuf:"varint,4,opt,name=chunk_values,json=chunkValues,proto3" json:"chunk_values,omitempty"`
 	// The number of valid rows before the first one to send.
 	Start uint64 `protobuf:"varint,5,opt,name=start,proto3" json:"start,omitempty"`
