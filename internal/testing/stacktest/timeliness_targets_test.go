@@ -115,7 +115,8 @@ func (f *fleetTargets) updateDiscovery() error {
 }
 
 // prometheusConfig returns a configuration that scrapes the fleet, and writes to the receivers with default settings.
-func (f *fleetTargets) prometheusConfig(receiverAddrs []string) string {
+// The samples for promptAddr wait for at most a second.
+func (f *fleetTargets) prometheusConfig(receiverAddrs []string, promptAddr string) string {
 	var config strings.Builder
 	config.WriteString("scrape_configs:\n")
 	for _, job := range f.jobs {
@@ -127,5 +128,6 @@ func (f *fleetTargets) prometheusConfig(receiverAddrs []string) string {
 	for _, addr := range receiverAddrs {
 		fmt.Fprintf(&config, "  - url: http://%s/api/v1/write\n", addr)
 	}
+	fmt.Fprintf(&config, "  - {url: 'http://%s/api/v1/write', queue_config: {batch_send_deadline: 1s}}\n", promptAddr)
 	return config.String()
 }

@@ -122,10 +122,10 @@ func startTimelinessRun(b *testing.B, end time.Duration) *timelinessRun {
 		r.queries = append(r.queries, listFleetQueries(job)...)
 	}
 
-	addrs := freeAddrs(b, 1+2*len(names))
-	promAddr, memberAddrs := addrs[0], addrs[1:]
+	addrs := freeAddrs(b, 2+2*len(names))
+	promAddr, promptAddr, memberAddrs := addrs[0], addrs[1], addrs[2:]
 	r.targets = startFleetTargets(b, jobs)
-	prom := startPrometheus(b, promAddr, r.targets.prometheusConfig(memberAddrs), b.TempDir())
+	prom := startPrometheus(b, promAddr, r.targets.prometheusConfig(memberAddrs, promptAddr), b.TempDir())
 	r.systems = []*measuredSystem{{process: prom.process}}
 
 	// A forwarded step is Prometheus' result, so a second member of each build shows dmt's own results.
@@ -139,6 +139,8 @@ func startTimelinessRun(b *testing.B, end time.Duration) *timelinessRun {
 		}
 		r.systems = append(r.systems, &measuredSystem{process: startProcess(b, name, addr, args...), isDMT: true, hasUpstream: hasUpstream})
 	}
+	prompt := startProcess(b, treeBuild+"-alone-1s", promptAddr, paths[len(paths)-1], "serve", "--addr", promptAddr, "--min-free-disk", "0")
+	r.systems = append(r.systems, &measuredSystem{process: prompt, isDMT: true})
 
 	for _, s := range r.systems {
 		s.observations = map[evaluationMode]map[fleetQuery][]observation{modeLive: {}, modePast: {}}
