@@ -11,6 +11,7 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/client"
 	"github.com/distributed-median-tracker/dmt/cmd/dmt/internal/cli"
+	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/render/display"
 	"github.com/distributed-median-tracker/dmt/internal/render/plot"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -108,14 +109,21 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 		return answer, 0, err
 	}
 
-	answer, groups, withLabel, err := r.rank(source(whole))
+	first := leaders{Ranking: r}
+	answer, groups, withLabel, err := first.read(source(whole))
 
 	// Means cost about half as much again as the query, so they are read only to break a tie.
 	withMean := plot.WithMean(whole)
 	if err == nil && r.key != "count" && len(withMean.Stats) > len(whole.Stats) && r.hasTie(answer.Results) {
-		again, groupsAgain, withLabelAgain, errAgain := r.rank(source(withMean))
-		if !isTooMany(errAgain) {
-			answer, groups, withLabel, err = again, groupsAgain, withLabelAgain, errAgain
+		if whole.Period == "" && !whole.Span.IsAll() { // the present has moved on
+			withMean.Span, withMean.Offset = answer.Span, 0
+		}
+		if nodes := first.contenders(); whole.ByNode && len(nodes) <= maxContenders {
+			withMean.Nodes, withMean.Exclude, withMean.NodeSyntax = lists.SortedSet(nodes), nil, window.LiteralNodes
+		}
+
+		if again, _, _, errAgain := (&leaders{Ranking: r}).read(source(withMean)); !isTooMany(errAgain) {
+			answer.Results, err = again.Results, errAgain
 		}
 		for i, result := range answer.Results {
 			answer.Results[i].Stats = result.Stats[:len(whole.Stats)]
@@ -150,27 +158,44 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	return answer, groups, err
 }
 
-// rank reads the results of a query without steps. It returns the groups that cut keeps, the number of all
+// maxContenders is the number of nodes that a query can list. If more contend for the first places, all are read again.
+const maxContenders = window.MaxGlobs
+
+// leaders holds the first results of a ranking.
+type leaders struct {
+	*Ranking
+	results []window.Result
+	// tiedNodes has the nodes of the dropped results that equal last. It stops growing beyond maxContenders.
+	tiedNodes []string
+	last      window.Result // in the last place of --top
+}
+
+// contenders returns the nodes of all results that may be among the first, once ties are broken.
+func (l *leaders) contenders() []string {
+	return append(lists.Map(l.results, func(r window.Result) string { return r.Node }), l.tiedNodes...)
+}
+
+// read reads the results of a query without steps. It returns the groups that cut keeps, the number of all
 // groups, and for each label the first group with a value of it.
-func (r *Ranking) rank(parts iter.Seq2[window.Answer, error]) (answer window.Answer, groups int, withLabel map[string]window.Result, err error) {
-	var first []window.Result
+func (l *leaders) read(parts iter.Seq2[window.Answer, error]) (answer window.Answer, groups int, withLabel map[string]window.Result, err error) {
 	withLabel = make(map[string]window.Result)
 	answer, err = readParts(parts, func(results []window.Result) {
 		for _, result := range results {
-			for _, l := range result.Labels {
-				if _, ok := withLabel[l.Name]; !ok && l.Value != "" {
-					withLabel[l.Name] = result
+			for _, label := range result.Labels {
+				if _, ok := withLabel[label.Name]; !ok && label.Value != "" {
+					withLabel[label.Name] = result
 				}
 			}
 		}
 
 		groups += len(results)
-		first = append(first, results...)
-		if r.top > 0 && len(first)/2 > r.top { // sorting only now and then keeps the cost per result constant
-			first = r.cut(first)
+		l.results = append(l.results, results...)
+		if l.top > 0 && len(l.results)/2 > l.top { // sorting only now and then keeps the cost per result constant
+			l.cut()
 		}
 	})
-	answer.Results = r.cut(first)
+	l.cut()
+	answer.Results = l.results
 	return answer, groups, withLabel, err
 }
 
@@ -248,12 +273,22 @@ func withoutSteps(source Source, q window.Query) (window.Query, error) {
 
 // cut sorts the results, and drops those beyond --top but one, which shows a tie for the last place. Equal ones keep
 // their order.
-func (r *Ranking) cut(results []window.Result) []window.Result {
-	slices.SortStableFunc(results, func(a, b window.Result) int { return r.compare(b, a) })
-	if r.top > 0 && len(results) > r.top {
-		return slices.Delete(results, r.top+1, len(results))
+func (l *leaders) cut() {
+	slices.SortStableFunc(l.results, func(a, b window.Result) int { return l.compare(b, a) })
+	if l.top == 0 || len(l.results) <= l.top {
+		return
 	}
-	return results
+
+	if len(l.tiedNodes) > 0 && l.compare(l.last, l.results[l.top-1]) != 0 {
+		l.tiedNodes = nil
+	}
+	l.last = l.results[l.top-1]
+	for _, result := range l.results[l.top+1:] {
+		if len(l.tiedNodes) <= maxContenders && l.compare(result, l.last) == 0 {
+			l.tiedNodes = append(l.tiedNodes, result.Node)
+		}
+	}
+	l.results = slices.Delete(l.results, l.top+1, len(l.results))
 }
 
 func groupOf(r window.Result) string { return display.Labels(r.Labels) + " " + r.Node }

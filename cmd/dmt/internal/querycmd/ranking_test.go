@@ -106,6 +106,78 @@ func TestRanking_BreaksTiesByTheMean(t *testing.T) {
 	f("--sort=p80", window.Query{}, errors.New("an order without ties needs no mean"), "slow")
 }
 
+// rankTies asks for the first two of 10,000 nodes. Node 0 has the highest median, and the next ones tie for the second
+// place, with ascending means. It returns the winners, and the queries that it took.
+func rankTies(t testing.TB, tied int) (winners []string, queries []window.Query) {
+	var r Ranking
+	cmd := new(cobra.Command)
+	r.Flags(cmd)
+	q := window.Query{ByNode: true, Quantiles: []float64{0.5}, Span: window.Span{From: 1, To: 19}, Exclude: []string{"x*"}}
+	if err := errors.Join(cmd.ParseFlags([]string{"--top=2"}), r.Apply(&q)); err != nil {
+		t.Fatal(err)
+	}
+
+	source := func(q window.Query) iter.Seq2[window.Answer, error] {
+		queries = append(queries, q)
+		if _, err := q.NodeSyntax.Check(q.Nodes); err != nil {
+			t.Errorf("a member would reject query %d: %v", len(queries), err)
+		}
+		return func(yield func(window.Answer, error) bool) {
+			for n := range 10000 {
+				i := (n + 5000) % 10000 // the first nodes tie for a place that they lose later
+				result := window.Result{Node: strconv.Itoa(i)}
+				if q.Nodes != nil && !slices.Contains(q.Nodes, result.Node) {
+					continue
+				}
+
+				median := int64(1)
+				if i <= tied {
+					median = 3 - int64(min(i, 1))
+				}
+				s := sketch.New(sketch.DefaultPrecision)
+				s.AddIntN(median, 5)
+				s.AddIntN(int64(10+i), 1)
+				q.Describe(&result, s)
+				if !yield(window.Answer{Span: window.Span{From: 0, To: 20}, Results: []window.Result{result}}, nil) {
+					return
+				}
+			}
+		}
+	}
+	answer, groups, err := r.Query(source, q)
+	if err != nil || groups != 10000 {
+		t.Fatalf("Query has %d groups, %v, want 10000", groups, err)
+	}
+	for _, result := range answer.Results {
+		winners = append(winners, result.Node)
+	}
+	return winners, queries
+}
+
+func TestRanking_ReadsOnlyTheContendersAgain(t *testing.T) {
+	for tied, wantListed := range map[int]int{5: 6, maxContenders - 1: maxContenders, maxContenders: 0, 9999: 0} {
+		winners, queries := rankTies(t, tied)
+		if want := []string{"0", strconv.Itoa(tied)}; !slices.Equal(winners, want) || len(queries) != 2 {
+			t.Fatalf("%d ties: winners are %v after %d queries, want %v after 2", tied, winners, len(queries), want)
+		}
+
+		q := queries[1]
+		if len(q.Nodes) != wantListed || (q.NodeSyntax == window.LiteralNodes) != (wantListed > 0) || q.Span.To != 20 {
+			t.Errorf("%d ties: second query lists %d nodes as %v in %v, want %d names until 20", tied, len(q.Nodes), q.NodeSyntax, q.Span, wantListed)
+		}
+	}
+}
+
+func BenchmarkRanking(b *testing.B) {
+	for _, tied := range []int{1, 10, 9999} {
+		b.Run("tied="+strconv.Itoa(tied), func(b *testing.B) {
+			for b.Loop() {
+				rankTies(b, tied)
+			}
+		})
+	}
+}
+
 func TestWithoutSteps_FindsTheWindowFromOneSeries(t *testing.T) {
 	zone := window.ZoneOf(time.FixedZone("+01:00", 3600))
 	moved := window.Span{To: 86400}
