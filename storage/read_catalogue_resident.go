@@ -256,21 +256,21 @@ func (c *catalogue) eachRecentGroup(metrics []*metric, visit func(*nodeGroupRece
 	}
 }
 
-// mayHaveGaps returns false only if no metric of the list has a gap in a span. The list may be nil.
-func (c *catalogue) mayHaveGaps(list *metricList, span window.Span) bool {
+// mayHaveGaps returns false only if no metric of the list has a needed gap. The list may be nil.
+func (c *catalogue) mayHaveGaps(list *metricList, isNeeded gapFilter) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	return list != nil && slices.ContainsFunc(list.gapSpans, span.Overlaps)
+	return list != nil && slices.ContainsFunc(list.gapSpans, isNeeded)
 }
 
-// gapReadSpan returns the span in which a metric stores the values of its gaps in span. It is empty if
+// gapReadSpan returns the span in which a metric stores the values of its needed gaps in span. It is empty if
 // the metric has no such gap.
-func (c *catalogue) gapReadSpan(m *metric, span window.Span) (read window.Span) {
+func (c *catalogue) gapReadSpan(m *metric, span window.Span, isNeeded gapFilter) (read window.Span) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 
 	for _, gap := range m.gapSpans {
-		if gap.Overlaps(span) {
+		if isNeeded(gap) {
 			read = window.Span{From: span.From, To: gap.To}
 		}
 	}

@@ -51,7 +51,7 @@ type Filter struct {
 	// LiveNeed, if not nil, tells LiveGroups the time in which the caller needs the groups with some labels. At other
 	// times their spans may be incomplete, and a group without a needed span may be absent. It must not block or
 	// retain the labels.
-	LiveNeed func(labels []window.Label) window.Span
+	LiveNeed func(labels []window.Label) spanset.Set
 	// Grid, if not zero, hides the values that have expired for this module's gateway; see federation.Options.Grid.
 	Grid federation.Grid
 
@@ -117,6 +117,9 @@ type listingEvaluator struct {
 	nodeBuf              []uint32     // reusable buffer of node numbers
 
 	quarantineRuleIndex *quarantineRuleIndex // nil until first use
+
+	// needsChunk, if not nil, is asked before eachFamily reads a chunk.
+	needsChunk func(*familyReader, archive.Extent) bool
 
 	textBytes int // of the listed entries that may be in memory only for the listing
 }
@@ -321,9 +324,11 @@ func (l *listingEvaluator) eachFamily(needsArchive func(*archive.Family) bool, f
 			return err
 		}
 
-		isNeeded := func(archive.Extent) bool { return needsArchive == nil || needsArchive(r.archived) }
-		if r.archived == nil || !isNeeded(archive.Extent{}) {
+		if r.archived == nil || needsArchive != nil && !needsArchive(r.archived) {
 			return nil
+		}
+		isNeeded := func(e archive.Extent) bool {
+			return (needsArchive == nil || needsArchive(r.archived)) && (l.needsChunk == nil || l.needsChunk(r, e))
 		}
 		return r.eachChunk(unexpired(), isNeeded, visit)
 	})

@@ -8,6 +8,7 @@ import (
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/storage/internal/index"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -169,12 +170,18 @@ type LiveGroup struct {
 	Spans []window.Span
 }
 
+func (g *LiveGroup) isLiveThroughout(span window.Span) bool {
+	i := spanset.Find(g.Spans, span.From, 0)
+	return i < len(g.Spans) && g.Spans[i].Intersect(span) == span
+}
+
 // liveSeriesGrouper collects the result of LiveGroups.
 type liveSeriesGrouper struct {
 	groupBy   []string
 	byNode    bool
 	maxGroups int
-	need      func([]window.Label) window.Span // nil if all groups are needed at all times
+	need      func([]window.Label) spanset.Set // nil if all groups are needed at all times
+	needed    []neededGroup                    // nil if the possible groups are unknown
 
 	labelSets             [][]window.Label  // distinct combinations of values of the groupBy labels
 	labelSetIndexByValues map[string]uint32 // maps evaluate.GroupKey(labels) to an index in labelSets
@@ -200,10 +207,11 @@ func newLiveSeriesGrouper(f Filter, groupBy []string, byNode bool, maxGroups int
 // addSelected adds the series that a filter selects.
 func (g *liveSeriesGrouper) addSelected(l *listingEvaluator) (err error) {
 	if g.need != nil {
-		if l.filter.Span, err = g.findNeededSpan(l); err != nil || l.filter.Span.Empty() {
+		if l.filter.Span, err = g.findNeededGroups(l); err != nil || l.filter.Span.Empty() {
 			return err
 		}
 	}
+	l.needsChunk = func(r *familyReader, e archive.Extent) bool { return g.needsChunk(r, e, l.retainedLivenessSpan()) }
 	return l.eachFamily(nil, g.addFamily)
 }
 
@@ -261,9 +269,7 @@ func (p *liveSetsGrouper) addSeries(index int, node uint32, spans []window.Span)
 // isCovered reports whether the group of a metric is already known to be live throughout a span.
 func (p *liveSetsGrouper) isCovered(index int, span window.Span) bool {
 	set := p.labelSetByClass[p.classes.Classes[index]]
-	return span.Empty() || set > 0 && slices.ContainsFunc(p.groups[set-1].Spans, func(s window.Span) bool {
-		return s.From <= span.From && span.To <= s.To
-	})
+	return span.Empty() || set > 0 && p.groups[set-1].isLiveThroughout(span)
 }
 
 // addFromChunk adds those of some metrics of which the chunk says when they were live, and returns the others.

@@ -6,6 +6,8 @@ import (
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
 	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
+	"github.com/distributed-median-tracker/dmt/storage/internal/archive"
 	"github.com/distributed-median-tracker/dmt/window"
 )
 
@@ -13,22 +15,62 @@ import (
 // work of LiveGroups; see Filter.LiveNeed. A group without any values is unknown to the caller, so only storage
 // can tell whether there is one.
 
-// findNeededSpan returns a part of the filter's span that encloses the needed time of all selected groups.
-func (g *liveSeriesGrouper) findNeededSpan(l *listingEvaluator) (window.Span, error) {
-	whole := l.filter.Span
+// neededGroup is a group that may exist, with the time in which the caller needs it.
+type neededGroup struct {
+	labels []window.Label
+	key    string // evaluate.GroupKey of labels
+	spans  spanset.Set
+}
+
+// findNeededGroups sets g.needed, and returns a part of the filter's span that encloses their needed time.
+func (g *liveSeriesGrouper) findNeededGroups(l *listingEvaluator) (enclosing window.Span, _ error) {
 	groups, ok, err := l.listPossibleGroups(g.groupBy)
 	if err != nil || !ok {
-		return whole, err
+		return l.filter.Span, err
 	}
 
-	var needed window.Span
 	for _, labels := range groups {
-		needed = spanset.Enclosing(needed, callUnguarded(g.need, labels).Intersect(whole))
-		if needed == whole {
-			break
+		if spans := callUnguarded(g.need, labels); len(spans) > 0 {
+			g.needed = append(g.needed, neededGroup{labels, evaluate.GroupKey(labels), spans})
+			enclosing = spanset.Enclosing(enclosing, window.Span{From: spans[0].From, To: spans[len(spans)-1].To})
 		}
 	}
-	return needed, nil
+	return enclosing.Intersect(l.filter.Span), nil
+}
+
+// needsChunk reports whether a chunk can add to the result within a span. It must have the labels of the filter, and of
+// a group that is needed in the chunk's time and not yet known to be live then.
+func (g *liveSeriesGrouper) needsChunk(r *familyReader, e archive.Extent, within window.Span) bool {
+	within = within.Intersect(e.Span.Outward(r.view.cluster.Tiers.Base()))
+	first := slices.IndexFunc(g.needed, func(n neededGroup) bool { return g.isUndecided(n, within) })
+	if g.needed != nil && first < 0 {
+		return false
+	}
+
+	values, ok := r.view.archive.Dictionaries(r.archived, e.ID)
+	if !ok {
+		return true // reading the chunk reports the damage
+	}
+	if slices.ContainsFunc(r.conditions, func(c LabelCondition) bool { return !values.MayMatch(c.Label(), c.Match) }) {
+		return false
+	}
+
+	isAbsent := func(l window.Label) bool {
+		return !values.MayMatch(l.Name, func(v string) bool { return v == l.Value })
+	}
+	return g.needed == nil || slices.ContainsFunc(g.needed[first:], func(n neededGroup) bool {
+		return g.isUndecided(n, within) && !slices.ContainsFunc(n.labels, isAbsent)
+	})
+}
+
+// isUndecided reports whether a group is needed at a time in a span, at which it is not yet known to be live.
+func (g *liveSeriesGrouper) isUndecided(n neededGroup, within window.Span) bool {
+	for span := range spanset.Within(n.spans, within) {
+		if set, ok := g.labelSetIndexByValues[n.key]; !ok || g.byNode || !g.groups[set].isLiveThroughout(span) {
+			return true
+		}
+	}
+	return false
 }
 
 // listPossibleGroups returns the labels of all groups that the selected metrics have ever had, and maybe others.
@@ -96,18 +138,18 @@ func (p *liveSetsGrouper) neededIndexes() (indexes []int) {
 
 	l := p.lister
 	base := l.cluster.Tiers.Base()
-	needed := lists.Map(p.classes.labels, func(labels []window.Label) window.Span { return callUnguarded(p.need, labels) })
+	needed := lists.Map(p.classes.labels, func(labels []window.Label) spanset.Set { return callUnguarded(p.need, labels) })
 
 	l.catalogue.mu.RLock()
 	defer l.catalogue.mu.RUnlock()
 	for i, position := range p.positions {
-		span := needed[p.classes.Classes[i]]
-		if span.Empty() {
+		spans := needed[p.classes.Classes[i]]
+		if len(spans) == 0 {
 			continue
 		}
 
 		// Before ClusterFormat2, the values show when a series was live.
-		if values, live := l.sets.boundsAt(position); live.Overlaps(span) || values.Outward(base).Overlaps(span) {
+		if values, live := l.sets.boundsAt(position); spanset.Overlaps(spans, live) || spanset.Overlaps(spans, values.Outward(base)) {
 			indexes = append(indexes, i)
 		}
 	}

@@ -23,16 +23,17 @@ func compareNeededLiveGroups(ctx context.Context, db *DB, random *rand.Rand, f F
 	sortLiveGroups(all)
 
 	// The first and last second of a live span are the easiest to miss.
-	needs := make(map[string]window.Span)
-	for range 1 + random.IntN(2) {
+	needs := make(map[string]spanset.Set)
+	for range 1 + random.IntN(4) {
 		g := all[random.IntN(len(all))]
 		s := g.Spans[random.IntN(len(g.Spans))]
-		needs[evaluate.GroupKey(g.Labels)] = []window.Span{spanOf(s.From, s.From+1), spanOf(s.To-1, s.To), allTime}[random.IntN(3)]
+		key := evaluate.GroupKey(g.Labels)
+		needs[key] = spanset.Add(needs[key], []window.Span{spanOf(s.From, s.From+1), spanOf(s.To-1, s.To), allTime}[random.IntN(3)])
 	}
-	need := func(labels []window.Label) window.Span { return needs[evaluate.GroupKey(labels)] }
+	need := func(labels []window.Label) spanset.Set { return needs[evaluate.GroupKey(labels)] }
 	describeNeeded := func(groups []LiveGroup) (texts []string) {
 		for _, g := range sortLiveGroups(groups) {
-			if spans := spanset.Intersect(g.Spans, spanset.Add(nil, need(g.Labels))); len(spans) > 0 {
+			if spans := spanset.Intersect(g.Spans, need(g.Labels)); len(spans) > 0 {
 				texts = append(texts, fmt.Sprint(g.Labels, g.Node, spans))
 			}
 		}
@@ -69,9 +70,9 @@ func TestLiveGroups_ReadsOnlyTheNeededPartOfTheArchive(t *testing.T) {
 
 	// Each chunk that is read asks for its groups again.
 	calls := 0
-	needsNothing := func([]window.Label) window.Span {
+	needsNothing := func([]window.Label) spanset.Set {
 		calls++
-		return window.Span{}
+		return nil
 	}
 	groups, err := f.db.LiveGroups(ctx, Filter{Names: []string{"lat"}, LiveNeed: needsNothing}, []string{"job"}, false)
 	if want := podsPerDay / 4; err != nil || len(groups) > 0 || calls != want {
@@ -98,5 +99,76 @@ func TestLiveGroups_NeededTimeMayLackLivenessRows(t *testing.T) {
 				t.Fatalf("%s: %v", c.name, err)
 			}
 		}
+	}
+}
+
+// archivedJobs returns an archive with three chunks of the job "steady" for each day, and one of another job. That is
+// "retired" on the first day, whose start it also returns.
+func archivedJobs(t testing.TB, days int) (*DB, int64) {
+	f := newAgedFleet(t, window.ForeverTiers(), 1)
+	f.db.totalsPolicy = eagerTotals
+	start := f.now
+	for d := range days {
+		jobs := []string{"steady", "steady", "steady", "new"}
+		if d == 0 {
+			jobs[3] = "retired"
+		}
+
+		var write Marked
+		for i := range 4 * 512 {
+			pod := podName(d, i/8)
+			write.Deltas = append(write.Deltas, newDelta(fmt.Sprintf(`lat{job=%q,pod=%q,route="%d"}`, jobs[i/512], pod, i%8), pod, f.now, 1))
+		}
+		f.apply(marked(0, 0, write))
+		f.settle()
+		f.now += day
+		f.apply(&Entry{Kind: KindAcceptClock})
+	}
+	return f.db, start
+}
+
+func TestLiveGroups_SkipsTheChunksThatCannotAddAnything(t *testing.T) {
+	const days = 4
+	db, start := archivedJobs(t, days)
+	f := func(name, job string, needed spanset.Set, wantGroups, maxChunks int) {
+		t.Helper()
+		reads := -2 // the totals and the resident metrics ask too
+		need := func(labels []window.Label) spanset.Set {
+			if labels[0].Value == "steady" {
+				reads++
+			}
+			if labels[0].Value != job {
+				return nil
+			}
+			return needed
+		}
+
+		groups, err := db.LiveGroups(ctx, Filter{Names: []string{"lat"}, LiveNeed: need}, []string{"job"}, false)
+		if err != nil || len(groups) != wantGroups || reads > maxChunks {
+			t.Errorf("%s: LiveGroups = %v, %v after %d steady chunks, want %d groups after at most %d", name, groups, err, reads, wantGroups, maxChunks)
+		}
+	}
+	f("another job", "retired", spanset.Set{allTime}, 1, 0)
+	f("other times", "steady", spanset.Set{spanOf(start+3600, start+7200), spanOf(start+days*day, start+days*day+60)}, 0, 0)
+	f("already live", "steady", spanset.Set{allTime}, 1, days)
+}
+
+func BenchmarkLiveGroups_RetiredJob(b *testing.B) {
+	db, _ := archivedJobs(b, 8)
+	need := func(labels []window.Label) spanset.Set {
+		if labels[0].Value == "retired" {
+			return spanset.Set{allTime}
+		}
+		return nil
+	}
+	for name, f := range map[string]Filter{"all": {}, "needed": {LiveNeed: need}} {
+		f.Names = []string{"lat"}
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				if _, err := db.LiveGroups(ctx, f, []string{"job"}, false); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/distributed-median-tracker/dmt/internal/base/lists"
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/querymem"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
@@ -37,6 +38,9 @@ type WindowsQuery struct {
 	// the gap. The results of the windows have these values in the gap's last base bucket. GroupKey
 	// does not apply. OnGap must not block.
 	OnGap func(*window.Result) error
+	// OnlyCutGaps allows omitting the gaps that lie entirely inside or outside each window. OnlyGapSpans allows omitting
+	// values, as long as OnGap receives each distinct Span.
+	OnlyCutGaps, OnlyGapSpans bool
 	// Blocks, if not nil, saves decoding the rows that an earlier query with the same cache has read.
 	Blocks *BlockCache
 }
@@ -90,7 +94,7 @@ func (r *queryRun) sendWindows(q *WindowsQuery, batching queryBatching, onPart f
 	if err != nil || q.OnGap == nil {
 		return err
 	}
-	return r.evaluateGaps(q.OnGap)
+	return r.evaluateGaps(q)
 }
 
 // evaluateNumbers implements DB.QueryNumbers.
@@ -104,7 +108,7 @@ func (r *queryRun) evaluateNumbers(q *WindowsQuery, batching queryBatching) erro
 	if q.OnGap == nil {
 		return nil
 	}
-	return r.evaluateGaps(q.OnGap)
+	return r.evaluateGaps(q)
 }
 
 // numbersRun scans the rows of a plan into an evaluate.Table.
@@ -263,22 +267,50 @@ func (q WindowsQuery) request(cluster Cluster, isInitialised bool) (req queryReq
 	return req, err
 }
 
+// gapFilter selects gaps that overlap the span of a query. It also accepts any span that encloses such a gap.
+type gapFilter func(window.Span) bool
+
+// newGapFilter implements WindowsQuery.OnlyCutGaps.
+func newGapFilter(plan *queryPlan, q *WindowsQuery) gapFilter {
+	if !q.OnlyCutGaps {
+		return plan.span.Overlaps
+	}
+
+	// Between the ends of an inner and an outer window, every instant counts as an edge.
+	var edges spanset.Set
+	add := func(first, last int64) { edges = spanset.Add(edges, window.Span{From: first, To: last + 1}) }
+	for i, w := range plan.storedWindows {
+		inner := w.Outer
+		if plan.numbers == nil || plan.numbers.InnerWindows {
+			inner = cmp.Or(w.Inner, window.Span{From: w.Outer.To, To: w.Outer.To})
+		}
+		add(w.Outer.From, inner.From)
+		add(inner.To, w.Outer.To)
+		add(q.Windows[i].From, q.Windows[i].From)
+		add(q.Windows[i].To, q.Windows[i].To)
+	}
+	return func(gap window.Span) bool {
+		return gap.Overlaps(plan.span) && spanset.Overlaps(edges, window.Span{From: gap.From + 1, To: gap.To})
+	}
+}
+
 // gapResultKey identifies the gap rows that are merged into one result.
 type gapResultKey struct {
 	labelValues, node string
 	span              window.Span
 }
 
-// groupGapRows returns the selected gap rows that overlap the query's span, grouped by result.
-func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResultKey][]rows.Gap, error) {
-	readSpans, err := s.findGaps(plan.span)
+// groupGapRows returns the selected gap rows that are needed, grouped by result.
+func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter, q *WindowsQuery) (map[gapResultKey][]rows.Gap, error) {
+	isNeeded := newGapFilter(plan, q)
+	readSpans, err := s.findGaps(plan.span, isNeeded)
 	if len(readSpans) == 0 || err != nil {
 		return nil, err
 	}
 	unflushed := make(map[uint32][]rows.Gap)
 	for _, h := range s.heads {
 		for _, g := range h.gaps {
-			if g.Span.Overlaps(plan.span) {
+			if isNeeded(g.Span) {
 				unflushed[g.Metric] = append(unflushed[g.Metric], g)
 			}
 		}
@@ -287,8 +319,9 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 	groups := make(map[gapResultKey][]rows.Gap)
 	var gaps []rows.Gap // of one metric
 	sizeBytes := 0
+	isSpanDone := make(map[window.Span]bool)
 	add := func(g rows.Gap) {
-		if g.Span.Overlaps(plan.span) && nodes.selects(g.Node) && !s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
+		if isNeeded(g.Span) && !isSpanDone[g.Span] && nodes.selects(g.Node) && !s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
 			gaps = append(gaps, g)
 			sizeBytes += gapBytes + len(g.Sketch)
 		}
@@ -307,7 +340,10 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 			return nil, err
 		}
 
-		if plan.numbers != nil && plan.numbers.OmitOutages && len(gaps) > 0 {
+		if len(gaps) == 0 {
+			continue
+		}
+		if plan.numbers != nil && plan.numbers.OmitOutages {
 			if gaps, err = outages.dropOutages(m, gaps); err != nil {
 				return nil, err
 			}
@@ -320,14 +356,15 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter) (map[gapResul
 				key.node = s.nodes.ID(g.Node)
 			}
 			groups[key] = append(groups[key], g)
+			isSpanDone[g.Span] = q.OnlyGapSpans
 		}
 	}
 	return groups, nil
 }
 
 // evaluateGaps computes the results for WindowsQuery.OnGap.
-func (r *queryRun) evaluateGaps(onGap func(*window.Result) error) error {
-	groups, err := r.scanner.groupGapRows(r.plan, r.nodeFilter)
+func (r *queryRun) evaluateGaps(q *WindowsQuery) error {
+	groups, err := r.scanner.groupGapRows(r.plan, r.nodeFilter, q)
 	if err != nil {
 		return err
 	}
@@ -357,7 +394,7 @@ func (r *queryRun) evaluateGaps(onGap func(*window.Result) error) error {
 		if err := r.evaluator.Describe(&result, sketches, damaged); err != nil {
 			return err
 		}
-		if err := callUnguarded(onGap, &result); err != nil {
+		if err := callUnguarded(q.OnGap, &result); err != nil {
 			return err
 		}
 	}

@@ -73,7 +73,7 @@ func (r *queryRun) sendPartials(batching queryBatching, send sendFunc[federation
 	}
 	inGaps = true
 	if err == nil && o.Gaps {
-		if err = r.evaluateGaps(func(*window.Result) error { return nil }); err == nil {
+		if err = r.evaluateGaps(&WindowsQuery{OnGap: func(*window.Result) error { return nil }}); err == nil {
 			err = r.evaluator.FlushPartials()
 		}
 	}

@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/bbolt"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	metricstream "github.com/distributed-median-tracker/dmt/internal/telemetry/stream"
 	"github.com/distributed-median-tracker/dmt/storage/internal/rows"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -226,6 +227,34 @@ func TestConfirmGaps_KeepsOnlyUnusualSilences(t *testing.T) {
 	}
 }
 
+func TestGaps_OmitsWhatTheCallerDoesNotNeed(t *testing.T) {
+	db := newLiveDB(t, ClusterFormat7, window.ForeverTiers())
+	db.gap(`m{a="1"}`, "n", 100, 700)
+	db.gap(`m{a="2"}`, "n", 100, 700)
+
+	f := func(w window.Span, innerWindows, onlySpans bool, want uint64) {
+		t.Helper()
+		var got uint64
+		q := WindowsQuery{Name: "m", Windows: []window.Span{w}, OnlyCutGaps: true, OnlyGapSpans: onlySpans}
+		q.OnGap = func(r *window.Result) error {
+			got += r.Count
+			return nil
+		}
+		n := evaluate.Numbers{InnerWindows: innerWindows, OnSeries: func(evaluate.Series) error { return nil }}
+		if _, err := db.QueryNumbers(ctx, q, n); err != nil || got != want {
+			t.Errorf("gaps in %v (inner windows: %t, only spans: %t) have %d values, %v, want %d", w, innerWindows, onlySpans, got, err, want)
+		}
+	}
+	db.checkAcrossRestart(func() {
+		f(spanOf(100, 700), true, false, 0)
+		f(spanOf(95, 705), true, false, 0)
+		f(spanOf(110, 700), false, false, 2)
+		f(spanOf(100, 690), false, false, 2)
+		f(spanOf(100, 695), true, false, 2)
+		f(spanOf(300, 360), false, true, 1)
+	})
+}
+
 // BenchmarkGaps counts the values of 100,000 series that all had a gap from 100 to 700.
 func BenchmarkGaps(b *testing.B) {
 	db := newLiveDB(b, ClusterFormat7, window.ForeverTiers())
@@ -241,6 +270,20 @@ func BenchmarkGaps(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			for b.Loop() {
 				db.queryGaps(span)
+			}
+		})
+	}
+
+	for name, q := range map[string]WindowsQuery{
+		"uncut":      {Windows: []window.Span{spanOf(0, 900)}, OnlyCutGaps: true},
+		"only_spans": {Windows: []window.Span{spanOf(300, 360)}, OnlyGapSpans: true},
+	} {
+		q.Name, q.OnGap = "m", func(*window.Result) error { return nil }
+		b.Run(name, func(b *testing.B) {
+			for b.Loop() {
+				if err := db.QueryWindows(ctx, q, func(WindowsPart) error { return nil }); err != nil {
+					b.Fatal(err)
+				}
 			}
 		})
 	}

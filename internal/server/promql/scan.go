@@ -38,6 +38,7 @@ type scan struct {
 	requested        []window.Span
 	numReaders       int      // that have not finished
 	needsLiveSet     bool     // a reader has results for series without values
+	needsGapValues   bool     // a reader moves values out of the last bucket of their gap
 	mergedUnitLabels []string // the series of a reader are merged afterwards, whatever their values of these
 
 	// The other fields are set by fetch.
@@ -55,8 +56,8 @@ type scannedSeries struct {
 	gaps    []gapValues
 	live    spanset.Set // complete only in the windows without values
 
-	emptySpan *window.Span // caches scan.encloseEmptyWindows
-	sizeBytes int          // held until the last reader has visited the series
+	emptyTime spanset.Set // caches scan.findEmptyTime; nil until then
+	sizeBytes int         // held until the last reader has visited the series
 }
 
 // timeBounds encloses the windows with values and the live spans of s.
@@ -159,6 +160,7 @@ func (s *scan) fetch() error {
 	q := r.storageQuery(s.query)
 	q.Windows = s.requested
 	q.GroupKey = s.labelPlan.groupKeyFunc()
+	q.OnlyCutGaps, q.OnlyGapSpans = true, !s.needsGapValues
 	if r.resultKind != kindPresence {
 		q.OnGap = func(result *window.Result) error {
 			values := n.Append(nil, result)
@@ -168,8 +170,8 @@ func (s *scan) fetch() error {
 			return cmp.Or(err, countValues(1))
 		}
 	}
-	fetchLiveGroups := s.planLiveGroups(func(group []window.Label) window.Span {
-		return s.encloseEmptyWindows(byLabels[string(s.labelPlan.labelsOf(group, window.AllNodes).Bytes(nil))])
+	fetchLiveGroups := s.planLiveGroups(func(group []window.Label) spanset.Set {
+		return s.findEmptyTime(byLabels[string(s.labelPlan.labelsOf(group, window.AllNodes).Bytes(nil))])
 	})
 	a, err := s.Source.QueryNumbers(s.ctx, q, n)
 	if err := ignoreUnknownMetric(err); err != nil {
@@ -235,14 +237,13 @@ func (s *scan) setWindows(stored []storage.StoredWindow, spans []window.Span) {
 	}
 }
 
-// encloseEmptyWindows returns a span with all requested windows in which a series has no values. The series is nil
-// if it has none at all.
-func (s *scan) encloseEmptyWindows(series *scannedSeries) window.Span {
+// findEmptyTime returns the requested windows in which a series has no values. The series is nil if it has none at all.
+func (s *scan) findEmptyTime(series *scannedSeries) spanset.Set {
 	if series == nil {
-		return s.requestedSpan()
+		return spanset.Set{s.requestedSpan()}
 	}
-	if series.emptySpan != nil {
-		return *series.emptySpan
+	if series.emptyTime != nil {
+		return series.emptyTime
 	}
 
 	hasValues := make([]bool, len(series.numbers.Spans)+1)
@@ -250,13 +251,13 @@ func (s *scan) encloseEmptyWindows(series *scannedSeries) window.Span {
 		hasValues[i+1] = true
 	}
 
-	var empty window.Span
+	empty := spanset.Set{}
 	for step, at := range s.spanIndexes {
 		if int(at.outer) >= len(hasValues) || !hasValues[at.outer] { // a series with only gaps has no spans
-			empty = spanset.Enclosing(empty, s.requested[step])
+			empty = spanset.Add(empty, s.requested[step])
 		}
 	}
-	series.emptySpan = &empty
+	series.emptyTime = empty
 	return empty
 }
 
@@ -266,7 +267,7 @@ func (s *scan) requestedSpan() window.Span {
 
 // planLiveGroups returns a function that reads the times at which each label set was live, with or without
 // values. It reads nothing if the scan has no use for them. Only that function calls need.
-func (s *scan) planLiveGroups(need func([]window.Label) window.Span) func() ([]storage.LiveGroup, error) {
+func (s *scan) planLiveGroups(need func([]window.Label) spanset.Set) func() ([]storage.LiveGroup, error) {
 	if !s.needsLiveSet {
 		return func() ([]storage.LiveGroup, error) { return nil, nil }
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/internal/query/match"
 	"github.com/distributed-median-tracker/dmt/storage"
@@ -35,6 +36,10 @@ const (
 	// commonPeriodSeconds needs more evidence, because it also shortens windows such as 5m.
 	commonContrast   = 3
 	uncommonContrast = 5
+
+	// firstSearchSeconds is the time in which lastLiveTime looks first. More reads more past label sets, and less
+	// takes more requests.
+	firstSearchSeconds = 6 * 3600
 
 	// jobLabel distinguishes the senders on one node, which may report at different intervals.
 	jobLabel = "job"
@@ -298,11 +303,11 @@ func (v *evaluation) readLongHistories(s *resolvedSelector, nodes []string, span
 	f := s.storageFilter(span)
 	f.Labels = append(f.Labels, match.In(match.Node, nodes...))
 	ctx := v.ctx
-	f.LiveNeed = func(job []window.Label) window.Span {
+	f.LiveNeed = func(job []window.Label) spanset.Set {
 		if slices.ContainsFunc(nodes, func(node string) bool { return histories[senderOf(job, node)] != nil }) {
-			return span
+			return spanset.Set{span}
 		}
-		return window.Span{}
+		return nil
 	}
 	readLiveGroups := startIfRemote(v, func() ([]storage.LiveGroup, error) { return v.Source.LiveGroups(ctx, f, s.senderLabels(), true) })
 	readJobs := startIfRemote(v, func() (senderHistories, error) { return v.readJobHistories(s, span) })
@@ -464,14 +469,18 @@ func (s *resolvedSelector) senderLabels() []string {
 
 // lastLiveTime returns the end of the last base bucket in span in which s has a live series, or span.From.
 func (v *evaluation) lastLiveTime(s *resolvedSelector, span window.Span) (int64, error) {
-	groups, err := v.Source.LiveGroups(v.ctx, s.storageFilter(span), nil, false)
-	until := span.From
-	for _, g := range groups {
-		for _, live := range g.Spans {
-			until = max(until, v.Tiers.Base().Ceil(live.To))
+	// Search backwards in growing parts, so that the older label sets stay unread.
+	for to, seconds := span.To, int64(firstSearchSeconds); to > span.From; to, seconds = to-seconds, 4*seconds {
+		groups, err := v.Source.LiveGroups(v.ctx, s.storageFilter(window.Span{From: max(span.From, to-seconds), To: to}), nil, false)
+		if err != nil {
+			return 0, err
+		}
+		if len(groups) > 0 {
+			live := groups[0].Spans
+			return v.Tiers.Base().Ceil(live[len(live)-1].To), nil
 		}
 	}
-	return until, err
+	return span.From, nil
 }
 
 func countNonZero(counts []int) (n int) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/distributed-median-tracker/dmt/internal/base/spanset"
 	"github.com/distributed-median-tracker/dmt/internal/testing/testenv"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
@@ -206,5 +207,34 @@ func TestSchedule_DoesNotDependOnTheOrderOfNodes(t *testing.T) {
 	}
 	if got := textOf(r); got != want {
 		t.Errorf("%s = %s with the nodes in reverse order, want %s", expression, got, want)
+	}
+}
+
+// liveSource has one group, and records the earliest time that it was asked for.
+type liveSource struct {
+	Source
+	live     spanset.Set
+	earliest int64
+}
+
+func (s *liveSource) LiveGroups(_ context.Context, f storage.Filter, _ []string, _ bool) ([]storage.LiveGroup, error) {
+	s.earliest = min(s.earliest, f.Span.From)
+	if spans := spanset.Intersect(s.live, spanset.Set{f.Span}); len(spans) > 0 {
+		return []storage.LiveGroup{{Spans: spans}}, nil
+	}
+	return nil, nil
+}
+
+func TestLastLiveTime_StopsAtTheNewestMatch(t *testing.T) {
+	const start, end = 1000, 1000 + 30*86400
+	for _, want := range []int64{end, end - firstSearchSeconds, end - 3*86400, start + 10, start} {
+		source := &liveSource{live: spanset.Set{{From: 10, To: want}}, earliest: end}
+		v := &evaluation{Evaluator: Evaluator{Source: source, Tiers: window.ForeverTiers()}, ctx: t.Context()}
+		got, err := v.lastLiveTime(&resolvedSelector{}, window.Span{From: start, To: end})
+
+		limit := max(start, end-4*(end-want)-firstSearchSeconds)
+		if got != want || err != nil || source.earliest < limit {
+			t.Errorf("lastLiveTime = %d, %v after a search from %d, want %d from %d or later", got, err, source.earliest, want, limit)
+		}
 	}
 }

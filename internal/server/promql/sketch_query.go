@@ -72,6 +72,7 @@ type scanReader[R any] struct {
 func newScanReader[R any](v *evaluation, r *sketchQuery, calc windowResultCalculator[R]) *scanReader[R] {
 	f := &scanReader[R]{r: r, calculator: calc}
 	f.scan, f.firstColumn = v.joinScan(r, calc.scanNeeds)
+	f.scan.needsGapValues = f.scan.needsGapValues || calc.addWeighted != nil
 	return f
 }
 

@@ -322,18 +322,21 @@ func readEntries(r *binread.Reader) []Entry {
 func parseChunk(b []byte, damaged func(error) error) (*Chunk, error) {
 	r := binread.Reader{Rest: b}
 	c := &Chunk{Entries: readEntries(&r), damaged: damaged}
-	c.First = int(r.Number("first", uint64(max(len(c.Entries), 1)-1)))
+	c.readColumns(&r, uint64(len(c.Entries)))
+	if err := r.Done(); err != nil {
+		return nil, damaged(err)
+	}
+	return c, nil
+}
+
+func (c *Chunk) readColumns(r *binread.Reader, entries uint64) {
+	c.First = int(r.Number("first", max(entries, 1)-1))
 	c.edges = r.Bytes("edges", len(r.Rest))
 	c.liveSpans = r.Bytes("live spans", len(r.Rest))
 	for n := r.Number("labels", uint64(len(r.Rest))); n > 0 && r.Err == nil; n-- {
 		name := string(r.Bytes("label", maxNameBytes))
 		c.labels = append(c.labels, encodedColumn{name, r.Bytes("column", len(r.Rest))})
 	}
-
-	if err := r.Done(); err != nil {
-		return nil, damaged(err)
-	}
-	return c, nil
 }
 
 // Edges returns the bucket edges of the metrics; see MixedEdges.

@@ -139,6 +139,34 @@ func (a Archive) Chunk(f *Family, id uint32) (*Chunk, error) {
 	return parseChunk(value, func(err error) error { return a.damaged(tableChunks, key, err) })
 }
 
+// Dictionaries holds the distinct label values of a chunk.
+type Dictionaries []encodedColumn
+
+// Dictionaries reads the label values of a chunk, which costs far less than decoding it. It returns false for a damaged
+// chunk, and leaves the report to Chunk.
+func (a Archive) Dictionaries(f *Family, id uint32) (Dictionaries, bool) {
+	value, err := a.Rows.Blocks(tableChunks).GetRequired(chunkKey(f, id))
+	r := binread.Reader{Rest: value, Err: err}
+	var skipped Entry
+	entries := r.Number("entries", maxChunkMetrics)
+	for range entries {
+		skipped.advance(&r)
+	}
+
+	var c Chunk
+	c.readColumns(&r, entries)
+	return c.labels, r.Done() == nil
+}
+
+// MayMatch returns false only if match rejects the value in Chunk.Label of every metric.
+func (d Dictionaries) MayMatch(label string, match func(value string) bool) bool {
+	return match("") || slices.ContainsFunc(d, func(l encodedColumn) bool {
+		r := binread.Reader{Rest: l.data}
+		isLabel := l.name == label || l.name == window.ResourcePrefix+label
+		return isLabel && (slices.ContainsFunc(readStrings(&r, "values"), match) || r.Err != nil)
+	})
+}
+
 // Numbered is a metric with its number.
 type Numbered struct {
 	Number uint32

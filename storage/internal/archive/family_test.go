@@ -49,6 +49,9 @@ func chunksOf(t *testing.T, a Archive, name string, s window.Span) (chunks [][]m
 		must(t, err)
 		members, err := chunk.members()
 		must(t, err)
+		if d, ok := a.Dictionaries(family, e.ID); !ok || len(d) != len(chunk.labels) {
+			t.Fatalf("Dictionaries of chunk %d has %d labels, %t, want %d", e.ID, len(d), ok, len(chunk.labels))
+		}
 
 		if len(members) == 0 || members[len(members)-1].Number > e.ID {
 			t.Fatalf("chunk %d of %s has %d metrics, want some, and none above its ID", e.ID, name, len(members))
