@@ -180,7 +180,7 @@ func appendLowBits(b []byte, bins []bin, firstIndex uint32, l uint) []byte {
 // appendBitmap appends the bitmap section of an Elias-Fano payload. For each value, the bitmap
 // encodes the high bits of its bin index minus firstIndex.
 func appendBitmap(b []byte, bins []bin, firstIndex uint32, l uint, size int, tmp *scratchBuffers) []byte {
-	words := resize(&tmp.wordBuffer, size/8 + 2) // setBitmapRuns may write one word past the end
+	words := resize(&tmp.wordBuffer, size/8+2) // setBitmapRuns may write one word past the end
 	clear(words)
 	setBitmapRuns(words, bins, firstIndex, l)
 	b = slices.Grow(b, size+8)

@@ -82,7 +82,7 @@ func readFrames(tmp *scratchBuffers, b []byte, numValues uint64, indexSpan uint3
 		return nil, nil, false
 	}
 	n := int(indexSpan/binsPerFrame) + 1
-	counts = resize(&tmp.wordBuffer, n * binsPerFrame)
+	counts = resize(&tmp.wordBuffer, n*binsPerFrame)
 	// Pad a copy of the input, so that whole words can be loaded past its end.
 	tmp.framesPayload = append(append(tmp.framesPayload[:0], b...), make([]byte, 16)...)
 	end, ok := readPaddedFrames(counts, tmp.framesPayload, uint(len(b))*8, numValues)

@@ -281,7 +281,7 @@ func (p *packedSketch) readBinGaps(at uint, tmp *scratchBuffers) (uint, bool) {
 }
 
 func (p *packedSketch) readBinCounts(at uint, tmp *scratchBuffers) (uint, bool) {
-	bins := resize(&tmp.bins, int(p.binIndexSpan()) + 1)
+	bins := resize(&tmp.bins, int(p.binIndexSpan())+1)
 	var mean runningMean
 	used, left := 0, p.count
 	for i := p.firstBinIndex; i < p.lastBinIndex; i++ {

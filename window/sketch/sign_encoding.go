@@ -59,7 +59,7 @@ type decodedSignBins struct {
 type scratchBuffers struct {
 	encodedIndexes []uint32
 	bins           []bin
-	smallCounts []uint8
+	smallCounts    []uint8
 	wordBuffer     []uint64 // holds an Elias-Fano bitmap during encoding, or bin counts during decoding
 
 	framesPayload  []byte
@@ -155,7 +155,7 @@ func (p *decodedSignBins) readPayload(r *byteReader, tmp *scratchBuffers, forMer
 		r.unread, ok = p.readRice(tmp, r.unread, forMerge)
 	case p.payloadFormat == formatFrames:
 		if p.consecutiveBinCounts, r.unread, ok = readFrames(tmp, r.unread, count, p.encodedIndexSpan); ok && !forMerge {
-			bins := resize(&tmp.bins, MaxBins + 1)
+			bins := resize(&tmp.bins, MaxBins+1)
 			p.bins = bins[:listBins(bins, p.consecutiveBinCounts, int32(p.lowestEncodedIndex))]
 			p.consecutiveBinCounts = nil
 		}
