@@ -115,7 +115,7 @@ func (r *Ranking) Query(source Source, q window.Query) (answer window.Answer, gr
 	// Means cost about half as much again as the query, so they are read only to break a tie.
 	withMean := plot.WithMean(whole)
 	if err == nil && r.key != "count" && len(withMean.Stats) > len(whole.Stats) && r.hasTie(answer.Results) {
-		if whole.Period == "" && !whole.Span.IsAll() { // the present has moved on
+		if whole.Period == "" { // the present has moved on, and all time depends on the nodes
 			withMean.Span, withMean.Offset = answer.Span, 0
 		}
 		if nodes := first.contenders(); whole.ByNode && len(nodes) <= maxContenders {

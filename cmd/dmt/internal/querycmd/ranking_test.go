@@ -108,11 +108,11 @@ func TestRanking_BreaksTiesByTheMean(t *testing.T) {
 
 // rankTies asks for the first two of 10,000 nodes. Node 0 has the highest median, and the next ones tie for the second
 // place, with ascending means. It returns the winners, and the queries that it took.
-func rankTies(t testing.TB, tied int) (winners []string, queries []window.Query) {
+func rankTies(t testing.TB, tied int, span window.Span) (winners []string, queries []window.Query) {
 	var r Ranking
 	cmd := new(cobra.Command)
 	r.Flags(cmd)
-	q := window.Query{ByNode: true, Quantiles: []float64{0.5}, Span: window.Span{From: 1, To: 19}, Exclude: []string{"x*"}}
+	q := window.Query{ByNode: true, Quantiles: []float64{0.5}, Span: span, Exclude: []string{"x*"}}
 	if err := errors.Join(cmd.ParseFlags([]string{"--top=2"}), r.Apply(&q)); err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +156,7 @@ func rankTies(t testing.TB, tied int) (winners []string, queries []window.Query)
 
 func TestRanking_ReadsOnlyTheContendersAgain(t *testing.T) {
 	for tied, wantListed := range map[int]int{5: 6, maxContenders - 1: maxContenders, maxContenders: 0, 9999: 0} {
-		winners, queries := rankTies(t, tied)
+		winners, queries := rankTies(t, tied, window.Span{From: 1, To: 19})
 		if want := []string{"0", strconv.Itoa(tied)}; !slices.Equal(winners, want) || len(queries) != 2 {
 			t.Fatalf("%d ties: winners are %v after %d queries, want %v after 2", tied, winners, len(queries), want)
 		}
@@ -168,11 +168,19 @@ func TestRanking_ReadsOnlyTheContendersAgain(t *testing.T) {
 	}
 }
 
+// All time reaches from the first to the last value of the selected nodes, so that of the contenders may be shorter.
+func TestRanking_ReadsTheContendersInTheWindowOfAllNodes(t *testing.T) {
+	_, queries := rankTies(t, 5, window.Span{})
+	if got, want := queries[1].Span, (window.Span{From: 0, To: 20}); got != want {
+		t.Errorf("second query of all time has the span %v, want %v", got, want)
+	}
+}
+
 func BenchmarkRanking(b *testing.B) {
 	for _, tied := range []int{1, 10, 9999} {
 		b.Run("tied="+strconv.Itoa(tied), func(b *testing.B) {
 			for b.Loop() {
-				rankTies(b, tied)
+				rankTies(b, tied, window.Span{})
 			}
 		})
 	}
