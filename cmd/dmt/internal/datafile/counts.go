@@ -173,7 +173,7 @@ func (w *countWatcher) addRow(row *Row, cells []string) {
 	if w.lastValueByGroup == nil || len(w.lastValueByGroup) == maxWatchedGroups {
 		w.lastValueByGroup = make(map[rowGroup]float64)
 	}
-	group, value := rowGroup{row.Unix, row.Metric, row.Node}, row.Value.Float64()
+	group, value := rowGroup{row.Unix, row.Metric, strings.Clone(row.Node)}, row.Value.Float64() // the node would keep its line
 	if last, ok := w.lastValueByGroup[group]; ok {
 		w.sharesTime = true
 		w.isUnsorted = w.isUnsorted || value <= last

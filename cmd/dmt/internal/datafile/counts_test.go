@@ -3,6 +3,7 @@ package datafile
 import (
 	"strings"
 	"testing"
+	"unsafe"
 )
 
 var withCounts = Options{CountColumn: "count"}
@@ -134,4 +135,17 @@ func TestRead_RefusesAnUnusedCountColumn(t *testing.T) {
 	f("time,sum,count\n1795428000,12,3\n", Options{Wide: true}, "")
 	f("time,node,value,retry_count\n1795428000,a,12,3\n", Options{}, "")
 	f("time,node,value,frequency\n1795428000,a,12,daily\n", Options{}, "")
+}
+
+// A node is a part of its line, which may be thousands of times as long.
+func TestCountWatcher_KeepsNoLine(t *testing.T) {
+	cells := strings.Split("host,3", ",")
+	w := countWatcher{candidates: []countCandidate{{index: 1}}}
+	w.addRow(&Row{Node: cells[0]}, cells)
+
+	for group := range w.lastValueByGroup {
+		if unsafe.StringData(group.node) == unsafe.StringData(cells[0]) {
+			t.Errorf("group %v shares the memory of its line", group)
+		}
+	}
 }
