@@ -276,8 +276,9 @@ func TestVotes_EncodedBatchesEqualDecodedSketches(t *testing.T) {
 			for range 1 + random.IntN(6) {
 				s.AddInt(random.Int64N(500) - 50)
 			}
-			if i%5 == 0 {
-				s, _ = sketch.Explicit{Edges: []float64{1, 10}, Counts: []uint64{1, random.Uint64N(5), 0}}.Sketch(precision) // the edges ascend
+			if random.IntN(4) < i%5 { // from no histograms to only those
+				edges := []float64{1, float64(10 + 100*random.IntN(3))}
+				s, _ = sketch.Explicit{Edges: edges, Counts: []uint64{1, random.Uint64N(5), 0}}.Sketch(precision) // the edges ascend
 			}
 			ids, parts = append(ids, fmt.Sprint(node)), append(parts, s)
 
