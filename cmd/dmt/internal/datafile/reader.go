@@ -28,6 +28,7 @@ type Reader struct {
 	keyValueReader    *keyValueCellReader // likewise for lines with key=value
 	filter            *rowFilter
 	labeller          *rowLabeller
+	nodeNameByCell    map[string]string // cache of validated node names, keyed by cell text
 	// rows of the current line that Read has yet to return; a line yields several rows if the file
 	// has one column per node
 	pendingRows []Row
@@ -51,7 +52,7 @@ type Reader struct {
 // Rows returns a Reader positioned at the start of the file. Every byte read from the file is also
 // written to progress.
 func (f *File) Rows(progress io.Writer) (_ *Reader, err error) {
-	r := &Reader{format: f.format, firstHeaderOfFile: newFirstHeaderInfo(f.format.columnLayout), headerOfLastRejectedRow: f.format.headerText}
+	r := &Reader{format: f.format, firstHeaderOfFile: newFirstHeaderInfo(f.format.columnLayout), headerOfLastRejectedRow: f.format.headerText, nodeNameByCell: map[string]string{}}
 	r.format.timeParser.seenFormats = slices.Clone(f.format.timeParser.seenFormats)
 	if r.filter, r.labeller, err = r.format.newRowProcessors(); err != nil {
 		return nil, err
@@ -333,7 +334,7 @@ func (r *Reader) parseTime(text string) (int64, error) {
 func (r *Reader) parseNode(cells []string) (string, error) {
 	f := &r.format
 	if f.nodeColumn < 0 {
-		return normaliseNodeName(f.options.Node)
+		return r.cachedNodeName(f.options.Node)
 	}
 	cell := cells[f.nodeColumn]
 	if r.jsonReader != nil && strings.HasPrefix(cell, "{") && json.Valid([]byte(cell)) {
@@ -346,7 +347,24 @@ func (r *Reader) parseNode(cells []string) (string, error) {
 	if r.splitter.readsQuotesAsPlainText && strings.HasPrefix(strings.TrimSpace(cell), `"`) {
 		return "", fmt.Errorf("node %.40q has a stray quote", cell)
 	}
-	return normaliseNodeName(cell)
+	return r.cachedNodeName(cell)
+}
+
+// maxCachedNodes limits the size of the Reader's cache of node names.
+const maxCachedNodes = 10_000
+
+// cachedNodeName validates and normalises a node name, and caches the result. Node names repeat,
+// and validating a long or non-ASCII one in each row would take a third of the load time.
+func (r *Reader) cachedNodeName(cell string) (string, error) {
+	if node, ok := r.nodeNameByCell[cell]; ok {
+		return node, nil
+	}
+	node, err := normaliseNodeName(cell)
+	if err == nil && len(r.nodeNameByCell) < maxCachedNodes && len(cell) <= window.MaxNodeBytes {
+		// clone, so that the cache does not keep a long line in memory
+		r.nodeNameByCell[strings.Clone(cell)] = strings.Clone(node)
+	}
+	return node, err
 }
 
 // findNumberSplitAtComma detects a number such as 1,5 that was wrongly split into two cells. It
@@ -383,7 +401,7 @@ func (r *Reader) parseRowWithColumnPerNode(row Row, cells []string) (err error) 
 		if node == "" || isMissingValue(cell) {
 			continue
 		}
-		if row.Node, err = normaliseNodeName(node); err == nil {
+		if row.Node, err = r.cachedNodeName(node); err == nil {
 			row.Value, err = r.format.numberParser.parseValue(cell, r.format.unitConversionByColumn[i])
 		}
 		if err != nil {
