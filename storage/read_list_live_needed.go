@@ -47,17 +47,22 @@ func (g *liveSeriesGrouper) needsChunk(r *familyReader, e archive.Extent, within
 		return false
 	}
 
-	values, ok := r.view.archive.Dictionaries(r.archived, e.ID)
+	names := lists.Map(r.conditions, LabelCondition.Label)
+	if g.needed != nil {
+		names = append(names, g.groupBy...)
+	}
+	if len(names) == 0 {
+		return true
+	}
+	values, ok := r.view.archive.LabelValues(r.archived, e.ID, names)
 	if !ok {
 		return true // reading the chunk reports the damage
 	}
-	if slices.ContainsFunc(r.conditions, func(c LabelCondition) bool { return !values.MayMatch(c.Label(), c.Match) }) {
+	if slices.ContainsFunc(r.conditions, func(c LabelCondition) bool { return !slices.ContainsFunc(values[c.Label()], c.Match) }) {
 		return false
 	}
 
-	isAbsent := func(l window.Label) bool {
-		return !values.MayMatch(l.Name, func(v string) bool { return v == l.Value })
-	}
+	isAbsent := func(l window.Label) bool { return !slices.Contains(values[l.Name], l.Value) }
 	return g.needed == nil || slices.ContainsFunc(g.needed[first:], func(n neededGroup) bool {
 		return g.isUndecided(n, within) && !slices.ContainsFunc(n.labels, isAbsent)
 	})

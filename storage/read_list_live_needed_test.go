@@ -153,6 +153,39 @@ func TestLiveGroups_SkipsTheChunksThatCannotAddAnything(t *testing.T) {
 	f("already live", "steady", spanset.Set{allTime}, 1, days)
 }
 
+// Allocations stand in for the work, which must not be the product of the groups and the values in a chunk.
+func TestLiveGroups_ManyNeededGroupsAddLittleWork(t *testing.T) {
+	const jobs = 512
+	f := newAgedFleet(t, window.ForeverTiers(), 1)
+	f.db.totalsPolicy = eagerTotals
+	for d := range 3 {
+		var write Marked
+		for i := range 4 * jobs {
+			// The silence between the two values leaves each job undecided in all chunks.
+			metric, pod := fmt.Sprintf(`lat{job="job%d",pod="%d",route="%d"}`, i/4, d, i%4), podName(d, i/4)
+			write.Deltas = append(write.Deltas, newDelta(metric, pod, f.now-600, 1), newDelta(metric, pod, f.now, 1))
+		}
+		f.apply(marked(0, 0, write))
+		f.settle()
+		f.now += day
+		f.apply(&Entry{Kind: KindAcceptClock})
+	}
+
+	countAllocations := func(need func([]window.Label) spanset.Set) float64 {
+		return testing.AllocsPerRun(1, func() {
+			groups, err := f.db.LiveGroups(ctx, Filter{Names: []string{"lat"}, LiveNeed: need}, []string{"job"}, false)
+			if err != nil || len(groups) != jobs {
+				t.Fatalf("LiveGroups = %d groups, %v, want %d", len(groups), err, jobs)
+			}
+		})
+	}
+	always := spanset.Set{allTime}
+	got, without := countAllocations(func([]window.Label) spanset.Set { return always }), countAllocations(nil)
+	if got > 2*without {
+		t.Errorf("LiveGroups allocates %v times, want at most twice the %v without LiveNeed", got, without)
+	}
+}
+
 func BenchmarkLiveGroups_RetiredJob(b *testing.B) {
 	db, _ := archivedJobs(b, 8)
 	need := func(labels []window.Label) spanset.Set {

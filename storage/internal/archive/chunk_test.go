@@ -46,12 +46,6 @@ func TestChunk_Columns(t *testing.T) {
 	f("Label(pod)", func() (Column, error) { return c.Label("pod") }, "", "p", "")
 	f("Label(none)", func() (Column, error) { return c.Label("none") }, "", "", "")
 
-	for value, want := range map[string]bool{"own": true, "r0": true, "": true, "p": false} {
-		if got := Dictionaries(c.labels).MayMatch("job", func(v string) bool { return v == value }); got != want {
-			t.Errorf("MayMatch(job=%q) = %t, want %t", value, got, want)
-		}
-	}
-
 	if got, want := c.LabelNames(), []string{"__res_job", "job", "pod"}; !slices.Equal(got, want) || c.First != 2 {
 		t.Errorf("LabelNames = %v and First = %d, want %v and 2", got, c.First, want)
 	}

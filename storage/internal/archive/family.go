@@ -139,12 +139,9 @@ func (a Archive) Chunk(f *Family, id uint32) (*Chunk, error) {
 	return parseChunk(value, func(err error) error { return a.damaged(tableChunks, key, err) })
 }
 
-// Dictionaries holds the distinct label values of a chunk.
-type Dictionaries []encodedColumn
-
-// Dictionaries reads the label values of a chunk, which costs far less than decoding it. It returns false for a damaged
-// chunk, and leaves the report to Chunk.
-func (a Archive) Dictionaries(f *Family, id uint32) (Dictionaries, bool) {
+// LabelValues returns, for each label, a superset of its values in Chunk.Label. That costs far less than decoding the
+// chunk. It returns false for a damaged chunk, and leaves the report to Chunk.
+func (a Archive) LabelValues(f *Family, id uint32, labels []string) (map[string][]string, bool) {
 	value, err := a.Rows.Blocks(tableChunks).GetRequired(chunkKey(f, id))
 	r := binread.Reader{Rest: value, Err: err}
 	var skipped Entry
@@ -155,16 +152,18 @@ func (a Archive) Dictionaries(f *Family, id uint32) (Dictionaries, bool) {
 
 	var c Chunk
 	c.readColumns(&r, entries)
-	return c.labels, r.Done() == nil
-}
-
-// MayMatch returns false only if match rejects the value in Chunk.Label of every metric.
-func (d Dictionaries) MayMatch(label string, match func(value string) bool) bool {
-	return match("") || slices.ContainsFunc(d, func(l encodedColumn) bool {
-		r := binread.Reader{Rest: l.data}
-		isLabel := l.name == label || l.name == window.ResourcePrefix+label
-		return isLabel && (slices.ContainsFunc(readStrings(&r, "values"), match) || r.Err != nil)
-	})
+	values := make(map[string][]string)
+	for _, label := range labels {
+		values[label] = []string{""} // of the metrics without the label
+		for _, l := range c.labels {
+			if l.name == label || l.name == window.ResourcePrefix+label {
+				column := binread.Reader{Rest: l.data}
+				values[label] = append(values[label], readStrings(&column, "values")...)
+				r.Err = cmp.Or(r.Err, column.Err)
+			}
+		}
+	}
+	return values, r.Done() == nil
 }
 
 // Numbered is a metric with its number.

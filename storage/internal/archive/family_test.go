@@ -49,9 +49,6 @@ func chunksOf(t *testing.T, a Archive, name string, s window.Span) (chunks [][]m
 		must(t, err)
 		members, err := chunk.members()
 		must(t, err)
-		if d, ok := a.Dictionaries(family, e.ID); !ok || len(d) != len(chunk.labels) {
-			t.Fatalf("Dictionaries of chunk %d has %d labels, %t, want %d", e.ID, len(d), ok, len(chunk.labels))
-		}
 
 		if len(members) == 0 || members[len(members)-1].Number > e.ID {
 			t.Fatalf("chunk %d of %s has %d metrics, want some, and none above its ID", e.ID, name, len(members))
@@ -83,6 +80,28 @@ func checkFamily(t *testing.T, a Archive, name string, archived map[uint32]Numbe
 			t.Fatalf("the chunks of %s in %v lack metric %d, which has data in %v", name, s, m.Number, m.Span())
 		}
 	}
+}
+
+func TestArchive_LabelValuesIncludeThoseOfTheResource(t *testing.T) {
+	f := newFile(t)
+	f.update(func(a Archive) {
+		archiveWithHashes(t, a, []Numbered{podMetric(1, `m{job="own",pod="p"}`, 100), podMetric(2, `m{__res_job="r"}`, 200)})
+	})
+
+	f.view(func(a Archive) {
+		family, err := a.Family("m")
+		must(t, err)
+		extents, err := a.Chunks(family, allTime.To, allTime.From)
+		must(t, err)
+
+		want := map[string][]string{"job": {"", "r", "own"}, "__res_job": {"", "r"}, "none": {""}}
+		if got, ok := a.LabelValues(family, extents[0].ID, slices.Collect(maps.Keys(want))); !ok || !reflect.DeepEqual(got, want) {
+			t.Errorf("LabelValues = %q, %t, want %q", got, ok, want)
+		}
+		if _, ok := a.LabelValues(family, extents[0].ID+1, nil); ok {
+			t.Error("LabelValues of a missing chunk = true, want false")
+		}
+	})
 }
 
 func TestFamily_AddAndRemoveMatchAModel(t *testing.T) {
