@@ -475,7 +475,7 @@ func (v *evaluation) lastLiveTime(s *resolvedSelector, span window.Span) (int64,
 		if err != nil {
 			return 0, err
 		}
-		if len(groups) > 0 {
+		if len(groups) > 0 && len(groups[0].Spans) > 0 {
 			live := groups[0].Spans
 			return v.Tiers.Base().Ceil(live[len(live)-1].To), nil
 		}

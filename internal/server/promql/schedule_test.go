@@ -210,7 +210,7 @@ func TestSchedule_DoesNotDependOnTheOrderOfNodes(t *testing.T) {
 	}
 }
 
-// liveSource has one group, and records the earliest time that it was asked for.
+// liveSource returns one group, even without spans, as a gateway passes on any row. It records the earliest time that it was asked for.
 type liveSource struct {
 	Source
 	live     spanset.Set
@@ -219,10 +219,7 @@ type liveSource struct {
 
 func (s *liveSource) LiveGroups(_ context.Context, f storage.Filter, _ []string, _ bool) ([]storage.LiveGroup, error) {
 	s.earliest = min(s.earliest, f.Span.From)
-	if spans := spanset.Intersect(s.live, spanset.Set{f.Span}); len(spans) > 0 {
-		return []storage.LiveGroup{{Spans: spans}}, nil
-	}
-	return nil, nil
+	return []storage.LiveGroup{{Spans: spanset.Intersect(s.live, spanset.Set{f.Span})}}, nil
 }
 
 func TestLastLiveTime_StopsAtTheNewestMatch(t *testing.T) {
