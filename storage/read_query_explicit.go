@@ -38,9 +38,9 @@ type WindowsQuery struct {
 	// the gap. The results of the windows have these values in the gap's last base bucket. GroupKey
 	// does not apply. OnGap must not block.
 	OnGap func(*window.Result) error
-	// OnlyCutGaps allows omitting the gaps that lie entirely inside or outside each window. OnlyGapSpans allows omitting
-	// values, as long as OnGap receives each distinct Span.
-	OnlyCutGaps, OnlyGapSpans bool
+	// OnlyCutGaps allows omitting the gaps that lie entirely inside or outside each window. With it, OnlyOneGap allows
+	// omitting all but one series' gap that an end of a StoredWindow.Outer cuts.
+	OnlyCutGaps, OnlyOneGap bool
 	// Blocks, if not nil, saves decoding the rows that an earlier query with the same cache has read.
 	Blocks *BlockCache
 }
@@ -281,13 +281,15 @@ func newGapFilter(plan *queryPlan, q *WindowsQuery) gapFilter {
 	add := func(first, last int64) { edges = spanset.Add(edges, window.Span{From: first, To: last + 1}) }
 	for i, w := range plan.storedWindows {
 		inner := w.Outer
-		if plan.numbers == nil || plan.numbers.InnerWindows {
+		if !q.OnlyOneGap && (plan.numbers == nil || plan.numbers.InnerWindows) {
 			inner = cmp.Or(w.Inner, window.Span{From: w.Outer.To, To: w.Outer.To})
 		}
 		add(w.Outer.From, inner.From)
 		add(inner.To, w.Outer.To)
-		add(q.Windows[i].From, q.Windows[i].From)
-		add(q.Windows[i].To, q.Windows[i].To)
+		if !q.OnlyOneGap {
+			add(q.Windows[i].From, q.Windows[i].From)
+			add(q.Windows[i].To, q.Windows[i].To)
+		}
 	}
 	return func(gap window.Span) bool {
 		return gap.Overlaps(plan.span) && spanset.Overlaps(edges, window.Span{From: gap.From + 1, To: gap.To})
@@ -303,10 +305,6 @@ type gapResultKey struct {
 // groupGapRows returns the selected gap rows that are needed, grouped by result.
 func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter, q *WindowsQuery) (map[gapResultKey][]rows.Gap, error) {
 	isNeeded := newGapFilter(plan, q)
-	readSpans, err := s.findGaps(plan.span, isNeeded)
-	if len(readSpans) == 0 || err != nil {
-		return nil, err
-	}
 	unflushed := make(map[uint32][]rows.Gap)
 	for _, h := range s.heads {
 		for _, g := range h.gaps {
@@ -319,33 +317,29 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter, q *WindowsQue
 	groups := make(map[gapResultKey][]rows.Gap)
 	var gaps []rows.Gap // of one metric
 	sizeBytes := 0
-	isSpanDone := make(map[window.Span]bool)
 	add := func(g rows.Gap) {
-		if isNeeded(g.Span) && !isSpanDone[g.Span] && nodes.selects(g.Node) && !s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
+		if isNeeded(g.Span) && nodes.selects(g.Node) && !s.snapshotState.hasGapExpired(g.Span, s.cluster.Tiers) {
 			gaps = append(gaps, g)
 			sizeBytes += gapBytes + len(g.Sketch)
 		}
 	}
 
 	outages := outageFinder{scanner: s}
-	for m, span := range readSpans {
+	_, err := wasFound(s.eachMetricWithGaps(plan.span, isNeeded, func(m *metric, span window.Span) (err error) {
 		gaps = gaps[:0]
 		if err := scanGapsOfMetric(s.tx, &s.fileState, m.number, span, add); err != nil {
-			return nil, err
+			return err
 		}
 		for _, g := range unflushed[m.number] {
 			add(g)
 		}
 		if err := cmp.Or(s.memory.Need(querymem.Rows, 1, sizeBytes+len(gaps)*endedGapBytes), s.Aborted()); err != nil {
-			return nil, err
+			return err
 		}
 
-		if len(gaps) == 0 {
-			continue
-		}
-		if plan.numbers != nil && plan.numbers.OmitOutages {
+		if plan.numbers != nil && plan.numbers.OmitOutages && len(gaps) > 0 {
 			if gaps, err = outages.dropOutages(m, gaps); err != nil {
-				return nil, err
+				return err
 			}
 		}
 
@@ -356,10 +350,13 @@ func (s *scanner) groupGapRows(plan *queryPlan, nodes *nodeFilter, q *WindowsQue
 				key.node = s.nodes.ID(g.Node)
 			}
 			groups[key] = append(groups[key], g)
-			isSpanDone[g.Span] = q.OnlyGapSpans
+			if q.OnlyOneGap {
+				return errFound
+			}
 		}
-	}
-	return groups, nil
+		return nil
+	}))
+	return groups, err
 }
 
 // evaluateGaps computes the results for WindowsQuery.OnGap.

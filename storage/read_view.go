@@ -226,26 +226,25 @@ func (t *metricSnapshot) endsBefore(at int64) bool {
 	return (t.row.Count == 0 || t.row.Last < at) && countBucketsBefore(t.headBuckets, at) == len(t.headBuckets)
 }
 
-// findGaps returns the selected metrics that may have a needed gap in span, each with the span in which the
+// eachMetricWithGaps visits the selected metrics that may have a needed gap in span, each with the span in which the
 // values of those gaps are stored.
-func (v *view) findGaps(span window.Span, isNeeded gapFilter) (map[*metric]window.Span, error) {
-	found := make(map[*metric]window.Span)
+func (v *view) eachMetricWithGaps(span window.Span, isNeeded gapFilter, visit func(*metric, window.Span) error) error {
 	r := v.selection.selected
 	add := forEachMetric(func(m *metric) error {
 		if read := v.catalogue.gapReadSpan(m, span, isNeeded); !read.Empty() {
-			found[m] = read
+			return visit(m, read)
 		}
 		return nil
 	})
 
 	if r.exact != nil || v.catalogue.mayHaveGaps(r.resident.list, isNeeded) {
 		if err := r.visitResident(anyTime, add); err != nil {
-			return nil, err
+			return err
 		}
 	}
 
 	hasGaps := func(e archive.Extent) bool { return isNeeded(e.Gaps) }
-	return found, r.eachChunk(overlapping(span), hasGaps, func(sets labelSets, positions *rows.NodeSet) error {
+	return r.eachChunk(overlapping(span), hasGaps, func(sets labelSets, positions *rows.NodeSet) error {
 		entries := sets.(*archivedSets).Entries
 		v.catalogue.keepWhere(positions, func(p uint32) bool { return isNeeded(entries[p].Gaps) })
 		return add(sets, positions)

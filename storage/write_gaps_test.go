@@ -232,17 +232,17 @@ func TestGaps_OmitsWhatTheCallerDoesNotNeed(t *testing.T) {
 	db.gap(`m{a="1"}`, "n", 100, 700)
 	db.gap(`m{a="2"}`, "n", 100, 700)
 
-	f := func(w window.Span, innerWindows, onlySpans bool, want uint64) {
+	f := func(w window.Span, innerWindows, onlyOne bool, want uint64) {
 		t.Helper()
 		var got uint64
-		q := WindowsQuery{Name: "m", Windows: []window.Span{w}, OnlyCutGaps: true, OnlyGapSpans: onlySpans}
+		q := WindowsQuery{Name: "m", Windows: []window.Span{w}, OnlyCutGaps: true, OnlyOneGap: onlyOne}
 		q.OnGap = func(r *window.Result) error {
 			got += r.Count
 			return nil
 		}
 		n := evaluate.Numbers{InnerWindows: innerWindows, OnSeries: func(evaluate.Series) error { return nil }}
 		if _, err := db.QueryNumbers(ctx, q, n); err != nil || got != want {
-			t.Errorf("gaps in %v (inner windows: %t, only spans: %t) have %d values, %v, want %d", w, innerWindows, onlySpans, got, err, want)
+			t.Errorf("gaps in %v (inner windows: %t, only one: %t) have %d values, %v, want %d", w, innerWindows, onlyOne, got, err, want)
 		}
 	}
 	db.checkAcrossRestart(func() {
@@ -252,6 +252,7 @@ func TestGaps_OmitsWhatTheCallerDoesNotNeed(t *testing.T) {
 		f(spanOf(100, 690), false, false, 2)
 		f(spanOf(100, 695), true, false, 2)
 		f(spanOf(300, 360), false, true, 1)
+		f(spanOf(105, 695), false, true, 0)
 	})
 }
 
@@ -275,8 +276,8 @@ func BenchmarkGaps(b *testing.B) {
 	}
 
 	for name, q := range map[string]WindowsQuery{
-		"uncut":      {Windows: []window.Span{spanOf(0, 900)}, OnlyCutGaps: true},
-		"only_spans": {Windows: []window.Span{spanOf(300, 360)}, OnlyGapSpans: true},
+		"uncut":    {Windows: []window.Span{spanOf(0, 900)}, OnlyCutGaps: true},
+		"only_one": {Windows: []window.Span{spanOf(300, 360)}, OnlyCutGaps: true, OnlyOneGap: true},
 	} {
 		q.Name, q.OnGap = "m", func(*window.Result) error { return nil }
 		b.Run(name, func(b *testing.B) {

@@ -258,3 +258,21 @@ func storeWithRandomGaps(t *testing.T, seed uint64) *testStore {
 	s.advance(int64(seed%2) * 10_000) // only buckets of a minute are left
 	return s
 }
+
+// The window cuts the gap of route 0 before its first missed scrape, which needs no note. The other gap does.
+func TestGaps_AreNotedWhicheverIsFoundFirst(t *testing.T) {
+	s := newStore(t, window.StandardTiers())
+	s.advance(2000)
+	for route, gap := range []window.Span{{From: 1143, To: 1803}, {From: 603, To: 1803}} {
+		metric := fmt.Sprintf(`x{route="%d"}`, route)
+		for at := int64(3); at < 2500; at += 60 {
+			if at == gap.To {
+				s.addAfterGap(metric, "a", begin+gap.From, begin+at, 1)
+			} else if at <= gap.From || at > gap.To {
+				s.add(metric, "a", begin+at, 1)
+			}
+		}
+	}
+
+	s.wantNoted(`histogram_quantile(1, sum(irate(x[5m])))`, instant(1170), "{} 1", "after a gap")
+}

@@ -38,7 +38,12 @@ type testStore struct {
 // newStore returns a store whose clock is a little more than ten minutes after begin.
 func newStore(t testing.TB, tiers window.Tiers) *testStore {
 	t.Helper()
-	db, err := storage.Open(filepath.Join(t.TempDir(), "state.db"), storage.Options{FlushEvery: -1})
+	return newStoreWithOptions(t, tiers, storage.Options{FlushEvery: -1})
+}
+
+func newStoreWithOptions(t testing.TB, tiers window.Tiers, o storage.Options) *testStore {
+	t.Helper()
+	db, err := storage.Open(filepath.Join(t.TempDir(), "state.db"), o)
 	if err != nil {
 		t.Fatal(err)
 	}

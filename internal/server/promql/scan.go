@@ -38,7 +38,7 @@ type scan struct {
 	requested        []window.Span
 	numReaders       int      // that have not finished
 	needsLiveSet     bool     // a reader has results for series without values
-	needsGapValues   bool     // a reader moves values out of the last bucket of their gap
+	needsAllGaps     bool     // otherwise one gap that a window cuts is enough, for the note
 	mergedUnitLabels []string // the series of a reader are merged afterwards, whatever their values of these
 
 	// The other fields are set by fetch.
@@ -160,7 +160,7 @@ func (s *scan) fetch() error {
 	q := r.storageQuery(s.query)
 	q.Windows = s.requested
 	q.GroupKey = s.labelPlan.groupKeyFunc()
-	q.OnlyCutGaps, q.OnlyGapSpans = true, !s.needsGapValues
+	q.OnlyCutGaps, q.OnlyOneGap = true, !s.needsAllGaps
 	if r.resultKind != kindPresence {
 		q.OnGap = func(result *window.Result) error {
 			values := n.Append(nil, result)

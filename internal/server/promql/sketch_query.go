@@ -5,6 +5,7 @@ import (
 
 	prom "github.com/prometheus/prometheus/promql"
 
+	"github.com/distributed-median-tracker/dmt/internal/query/evaluate"
 	"github.com/distributed-median-tracker/dmt/storage"
 	"github.com/distributed-median-tracker/dmt/window"
 )
@@ -72,7 +73,11 @@ type scanReader[R any] struct {
 func newScanReader[R any](v *evaluation, r *sketchQuery, calc windowResultCalculator[R]) *scanReader[R] {
 	f := &scanReader[R]{r: r, calculator: calc}
 	f.scan, f.firstColumn = v.joinScan(r, calc.scanNeeds)
-	f.scan.needsGapValues = f.scan.needsGapValues || calc.addWeighted != nil
+
+	// Any gap that an outer window cuts causes the note, unless gapWeights considers other edges or the senders' interval.
+	isAnyGapEnough := calc.addWeighted == nil && !calc.needsFullyCoveredBuckets &&
+		r.estimateOrBound == evaluate.Estimate && r.reportingSchedule.intervalSeconds == 0
+	f.scan.needsAllGaps = f.scan.needsAllGaps || !isAnyGapEnough
 	return f
 }
 
