@@ -469,8 +469,13 @@ func (s *resolvedSelector) senderLabels() []string {
 
 // lastLiveTime returns the end of the last base bucket in span in which s has a live series, or span.From.
 func (v *evaluation) lastLiveTime(s *resolvedSelector, span window.Span) (int64, error) {
-	// Search backwards in growing parts, so that the older label sets stay unread.
-	for to, seconds := span.To, int64(firstSearchSeconds); to > span.From; to, seconds = to-seconds, 4*seconds {
+	// Search backwards in growing parts, so that the older label sets stay unread. A gateway would need a round trip for each.
+	first := int64(firstSearchSeconds)
+	if v.Remote != nil {
+		first = span.Seconds()
+	}
+
+	for to, seconds := span.To, first; to > span.From; to, seconds = to-seconds, 4*seconds {
 		groups, err := v.Source.LiveGroups(v.ctx, s.storageFilter(window.Span{From: max(span.From, to-seconds), To: to}), nil, false)
 		if err != nil {
 			return 0, err

@@ -215,9 +215,11 @@ type liveSource struct {
 	Source
 	live     spanset.Set
 	earliest int64
+	requests int
 }
 
 func (s *liveSource) LiveGroups(_ context.Context, f storage.Filter, _ []string, _ bool) ([]storage.LiveGroup, error) {
+	s.requests++
 	s.earliest = min(s.earliest, f.Span.From)
 	return []storage.LiveGroup{{Spans: spanset.Intersect(s.live, spanset.Set{f.Span})}}, nil
 }
@@ -233,5 +235,14 @@ func TestLastLiveTime_StopsAtTheNewestMatch(t *testing.T) {
 		if got != want || err != nil || source.earliest < limit {
 			t.Errorf("lastLiveTime = %d, %v after a search from %d, want %d from %d or later", got, err, source.earliest, want, limit)
 		}
+	}
+}
+
+func TestLastLiveTime_TakesOneRoundTripInAGateway(t *testing.T) {
+	source := &liveSource{live: spanset.Set{{From: 10, To: 2000}}}
+	remote := struct{ Remote }{}
+	v := &evaluation{Evaluator: Evaluator{Source: source, Remote: remote, Tiers: window.ForeverTiers()}, ctx: t.Context()}
+	if got, err := v.lastLiveTime(&resolvedSelector{}, window.Span{From: 1000, To: 30 * 86400}); got != 2000 || err != nil || source.requests != 1 {
+		t.Errorf("lastLiveTime = %d, %v after %d requests, want 2000 after 1", got, err, source.requests)
 	}
 }
