@@ -75,7 +75,7 @@ func TestLoad_BatchesNeverChange(t *testing.T) {
 		hash := sha256.New()
 		for _, b := range captureLoad(t, chunkValues, addMixedInput) {
 			for _, e := range b.GetEntries() {
-				fmt.Fprintln(hash, b.GetSeq(), e.GetMetric(), e.GetNode(), e.GetStart(), e.GetWidthS(), e.GetSketch())
+				fmt.Fprintf(hash, "%d %s %s %d %d %d\n", b.GetSeq(), e.GetMetric(), e.GetNode(), e.GetStart(), e.GetWidthS(), e.GetSketch())
 			}
 		}
 		if got := fmt.Sprintf("%x", hash.Sum(nil)[:8]); got != want {

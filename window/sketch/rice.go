@@ -349,8 +349,9 @@ func (r *riceReader) readSparse() bool {
 func (r *riceReader) readDense() bool {
 	density, spread := r.meanCount, r.meanDeviation
 	for r.remainingValues > 0 && density >= denseModeThreshold {
-		k, ok := spread.riceParameter(), true
+		k := spread.riceParameter()
 		deviation, size := decodeShortRice(r.peek(r.bit), k)
+		var ok bool
 		if size-k <= riceEscape && size <= peekBits {
 			r.bit += size
 		} else if deviation, ok = r.readLongCode(k); !ok {
