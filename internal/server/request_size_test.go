@@ -117,6 +117,8 @@ func TestRequestSize_ManySmallBombs(t *testing.T) {
 		if status, response := c.post("AddValues", `{"metric":"m","node":"a","values":[1]}`); status != http.StatusOK {
 			t.Errorf("a small request beside them: %d %s", status, response)
 		}
+
+		runtime.GC() // on a busy machine, the garbage of finished requests would count too
 		runtime.ReadMemStats(&now)
 		peak = max(peak, now.HeapInuse-min(now.HeapInuse, before.HeapInuse))
 	}
